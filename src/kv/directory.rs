@@ -2,6 +2,7 @@
 
 use std::io;
 
+use aqueduct_raft::internal::trust_entries;
 use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
 use openraft::LogIdOptionExt;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
@@ -38,9 +39,9 @@ pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), N
         })?;
     let store = KvStore::open(config.folder.join(STATE), &me, config.limits)?;
     match existing {
-        Some(log) => Ok((store, log)),
+        Some(log) => Ok((store, trust_entries(log))),
         None if store.applied_index() > 0 => Err(NodeError::Mismatched),
-        None => Ok((store, RedbLog::open(log, &me)?)),
+        None => Ok((store, trust_entries(RedbLog::open(log, &me)?))),
     }
 }
 

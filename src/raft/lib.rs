@@ -27,6 +27,8 @@ mod guard;
 mod history;
 mod identify;
 mod identity;
+#[doc(hidden)]
+pub mod internal;
 mod keys;
 mod latency;
 mod ledger;

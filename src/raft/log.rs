@@ -9,6 +9,7 @@
 //! | A crash tears a write | The file keeps its earlier state; the write was never acknowledged |
 //! | A stored bit flips | Opening fails with the location ([`OpenError::Corrupt`]) |
 //! | The disk fails or is full | All later operations fail without a retry, and openraft stops |
+//! | An entry would not decode again | The append fails and stores nothing, and openraft stops |
 //! | The file belongs to another node | Opening fails |
 
 mod disk;
@@ -94,6 +95,8 @@ impl Default for LogConfig {
 /// ```
 pub struct RedbLog<C: RaftTypeConfig> {
     shared: Arc<Shared<C>>,
+    /// Whether `append` refuses an entry that cannot be read back.
+    pub(crate) checks_entries: bool,
 }
 
 /// Field order matters: the writer must be dropped before the file is closed.
@@ -203,6 +206,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         };
         Ok(RedbLog {
             shared: Arc::new(shared),
+            checks_entries: true,
         })
     }
 
@@ -468,6 +472,7 @@ impl<C: RaftTypeConfig> Clone for RedbLog<C> {
     fn clone(&self) -> Self {
         RedbLog {
             shared: self.shared.clone(),
+            checks_entries: self.checks_entries,
         }
     }
 }

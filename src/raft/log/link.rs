@@ -123,7 +123,11 @@ impl<C: RaftTypeConfig> LogLink for Link<C> {
                 durable: true,
             };
             let done = Box::new(move |result| _ = done.send(result));
-            let submitted = RedbLog { shared }.submit(|_, _| Ok((write, done)));
+            let log = RedbLog {
+                shared,
+                checks_entries: true,
+            };
+            let submitted = log.submit(|_, _| Ok((write, done)));
             submitted.map_err(|error| error.to_string())
         });
         Box::pin(async move {

@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use aqueduct_rpc::internal::Fingerprint;
+use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::{BufMut, Bytes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -38,18 +40,22 @@ pub(super) fn seal<T: Serialize>(value: &T) -> Result<Bytes, String> {
     Ok(sealed.into())
 }
 
+/// Like [`seal`], but fails unless [`unseal`] gives the same value again.
+pub(super) fn seal_checked<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, String> {
+    let fingerprint = Fingerprint::of(value).map_err(|error| error.to_string())?;
+    let sealed = seal(value)?;
+    let verified = fingerprint.verify(unseal::<T>(&sealed));
+    verified.map_err(|error| error.to_string())?;
+    Ok(sealed)
+}
+
 pub(super) fn unseal<T: DeserializeOwned>(sealed: &[u8]) -> Result<T, UnsealError> {
     let (sum, body) = sealed.split_first_chunk().ok_or(UnsealError::Checksum)?;
     if u32::from_be_bytes(*sum) != crc32c::crc32c(body) {
         return Err(UnsealError::Checksum);
     }
-    let (value, rest) =
-        postcard::take_from_bytes(body).map_err(|error| UnsealError::Decode(error.to_string()))?;
-    if rest.is_empty() {
-        Ok(value)
-    } else {
-        Err(UnsealError::Decode("bytes follow the value".to_owned()))
-    }
+    let decoded = Postcard.decode(body);
+    decoded.map_err(|error| UnsealError::Decode(error.to_string()))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use openraft::{
 };
 
 use super::disk::{self, Write};
-use super::seal::seal;
+use super::seal::{seal, seal_checked};
 use super::{Outcome, RedbLog, State, failure, lock, next, writer};
 
 /// The byte limit of one read for a lagging follower. The first entry is returned at any size.
@@ -59,7 +59,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
     }
 
     async fn save_vote(&mut self, vote: &Vote<C::NodeId>) -> Outcome<C, ()> {
-        let sealed = seal(vote);
+        let sealed = seal_checked(vote);
         self.write(ErrorVerb::Write, ErrorSubject::Vote, |_| {
             Ok(Write::Meta {
                 name: disk::VOTE,
@@ -109,6 +109,11 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
         I: IntoIterator<Item = C::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let seal = if self.checks_entries {
+            seal_checked
+        } else {
+            seal
+        };
         let mut sealed = Vec::new();
         for entry in entries {
             let id = entry.get_log_id().clone();
@@ -226,5 +231,49 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             .filter(|vote| vote.is_committed());
         let leader = vote.and_then(|vote| vote.leader_id().voted_for());
         leader.is_some() && leader == self.shared.me
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use openraft::storage::RaftLogStorageExt;
+    use openraft::testing::log_id;
+    use openraft::{Entry, EntryPayload};
+
+    use super::*;
+    use crate::PeerIdentity;
+
+    #[derive(Clone, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
+    struct Put {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        ttl: Option<u64>,
+    }
+
+    openraft::declare_raft_types!(Types: D = Put, R = ());
+
+    #[tokio::test]
+    async fn an_unreadable_entry_is_refused_and_the_log_opens_again() {
+        let (directory, me) = (
+            tempfile::tempdir().unwrap(),
+            PeerIdentity::of(1, &1_u64).unwrap(),
+        );
+        let open = || RedbLog::<Types>::open(directory.path().join("log"), &me).unwrap();
+        let entry = |index, ttl| Entry {
+            log_id: log_id(1, 1, index),
+            payload: EntryPayload::Normal(Put { ttl }),
+        };
+        let mut log = open();
+        log.blocking_append([entry(0, Some(5))]).await.unwrap();
+        let refused = log
+            .blocking_append([entry(1, Some(6)), entry(2, None)])
+            .await;
+        assert!(refused.unwrap_err().to_string().contains("`ttl`"));
+        drop(log);
+        assert_eq!(
+            open().try_get_log_entries(..).await.unwrap(),
+            [entry(0, Some(5))]
+        );
     }
 }

@@ -1,0 +1,12 @@
+//! Items for the other crates of this project. They are not part of the public API.
+
+use openraft::RaftTypeConfig;
+
+use crate::RedbLog;
+
+/// Stops a log from decoding each entry before it stores it. This is for entries that contain no type
+/// of the application.
+pub fn trust_entries<C: RaftTypeConfig>(mut log: RedbLog<C>) -> RedbLog<C> {
+    log.checks_entries = false;
+    log
+}
