@@ -179,8 +179,8 @@ impl<S: StateMachine> State<S> {
                     Lookup::Expired => Outcome::Expired,
                     Lookup::New => {
                         let response = self.machine.apply(self.index, command);
-                        // The client reports a response that it cannot decode.
-                        let response = Postcard.encode(&response).unwrap_or_default();
+                        // An unreadable response is sent as an empty one, which the client reports.
+                        let response = Postcard.encode_checked(&response).unwrap_or_default();
                         self.sessions.record(session, seq, response.clone());
                         Outcome::Applied(response)
                     }

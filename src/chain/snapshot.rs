@@ -1,15 +1,19 @@
 //! The snapshot format, which is the same on disk and in a state transfer.
 //!
-//! Snapshots are written and read as streams, so that none needs a second copy of the state.
+//! Snapshots are written and read as streams, so that none is held in memory in its encoded form.
 
+use std::any::TypeId;
 use std::io::{self, BufReader, BufWriter, Cursor, Read, Seek, Write};
 
+use aqueduct_rpc::internal::Fingerprint;
+use aqueduct_rpc::msg::CodecError;
 use crc32c::{Crc32cReader, Crc32cWriter};
 use serde::de::DeserializeOwned;
 
 use crate::error::FormatError;
 use crate::history::History;
 use crate::machine::{State, StateMachine};
+use crate::store::Store;
 
 const MAGIC: [u8; 4] = *b"AQCS";
 const WITHOUT_HISTORY: u8 = 1;
@@ -68,6 +72,19 @@ impl<S: StateMachine> Snapshot<S> {
         writer.inner.write_all(&checksum.to_be_bytes())?;
         writer.inner.flush()
     }
+}
+
+/// Returns what a snapshot of this state must decode to. [`Store`] is known to be readable, and is
+/// exempt because reading it back would double its memory.
+pub(crate) fn fingerprint<S: StateMachine>(state: &State<S>) -> io::Result<Option<Fingerprint>> {
+    let is_checked = TypeId::of::<S>() != TypeId::of::<Store>();
+    let fingerprint = is_checked.then(|| Fingerprint::of(state));
+    fingerprint.transpose().map_err(unreadable)
+}
+
+pub(crate) fn unreadable(error: CodecError) -> io::Error {
+    let why = format!("cannot take a snapshot, but the log is intact: {error}");
+    io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
 /// An encoded snapshot whose checksum has been verified.

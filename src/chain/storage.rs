@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, Cursor, Write as _};
 use std::path::{Path, PathBuf};
 
+use aqueduct_raft::internal::trust_entries;
 use aqueduct_raft::{DiskFailure, OpenError, PeerIdentity, RedbLog, create_directory};
 use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use crate::machine::{State, StateMachine, Write};
 use crate::membership::Stamp;
 use crate::replica::Mark;
 use crate::sessions::Sessions;
-use crate::snapshot::{Encoded, Snapshot};
+use crate::snapshot::{Encoded, Snapshot, fingerprint, unreadable};
 
 /// A batch of writes that follow the index `after`. It replaces any writes after that index in
 /// earlier records.
@@ -331,7 +332,13 @@ impl Storage {
         let chain = self.stamp.chain;
         move || {
             let (index, mut file) = (state.index(), NewSnapshot::create(path, steps)?);
+            let fingerprint = fingerprint(&state)?;
             Snapshot { chain, state }.write(&mut file)?;
+            if let Some(fingerprint) = fingerprint {
+                let read = Encoded::check(&file).and_then(|mut it| it.decode::<S>());
+                let verified = fingerprint.verify(read.map(|it| it.state));
+                verified.map_err(unreadable)?;
+            }
             Ok((index, file.commit()?))
         }
     }
@@ -469,7 +476,8 @@ fn open_files<S: StateMachine>(directory: &Path, me: &PeerIdentity) -> Result<Fi
 }
 
 fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, NodeError> {
-    RedbLog::open(directory.join(LOG), me).map_err(|error| match error {
+    let log = RedbLog::open(directory.join(LOG), me);
+    log.map(trust_entries).map_err(|error| match error {
         OpenError::Corrupt { at, what } => damaged(directory, LOG, format!("in {at}, {what}")),
         OpenError::WrongNode { got, .. } => match Postcard.decode::<(String, u64)>(&got) {
             Ok((name, id)) => wrong(

@@ -6,6 +6,7 @@ mod kv;
 mod open_loop;
 mod raft;
 mod solo;
+mod unreadable;
 
 use aqueduct_raft::PeerIdentity;
 

@@ -18,7 +18,7 @@ use crate::history::History;
 use crate::machine::{State, StateMachine};
 use crate::membership::{Chain, Member};
 use crate::replica::{BATCH_BYTES, Replica};
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Snapshot, fingerprint};
 use crate::wire::{Frame, LINK, LINK_V1, Upward, frame};
 
 const RETRY_MIN: Duration = Duration::from_millis(10);
@@ -185,7 +185,11 @@ impl<S: StateMachine> Downstream<'_, S> {
         writer: &mut BodyWriter,
     ) -> Result<(), LinkError> {
         let (chain, (chunks, mut queue)) = (self.chain.id, mpsc::channel(2));
-        let encoding = move || Snapshot { chain, state }.write(Chunks(chunks));
+        let encoding = move || {
+            // The joiner refuses what it cannot decode, but could misread a state that omits a field.
+            fingerprint(&state).inspect_err(|error| tracing::error!(%error))?;
+            Snapshot { chain, state }.write(Chunks(chunks))
+        };
         let encoding = tokio::task::spawn_blocking(encoding);
         loop {
             let next = match timeout(self.shared.heartbeat(), queue.recv()).await {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use aqueduct_net::tokio::Listener;
 use aqueduct_rpc::internal::reserve_for_nodes;
 use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
-use aqueduct_rpc::msg::{Codec, Hello, Postcard, ServerConfig, Status, code};
+use aqueduct_rpc::msg::{Codec, CodecError, Hello, Postcard, ServerConfig, Status, code};
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -99,7 +100,7 @@ impl<S: StateMachine> ReplicaService<S> {
                 Ok(write) => self.write(write).await?,
                 Err(rejection) => Err(rejection),
             }),
-            READ => respond(&match request(body).await? {
+            READ => respond_checked(&match request(body).await? {
                 Ok(query) => self.read(&query).await,
                 Err(rejection) => Err(rejection),
             }),
@@ -236,7 +237,18 @@ async fn request<T: DeserializeOwned>(body: BodyReader) -> Result<Result<T, Reje
 }
 
 fn respond<T: Serialize>(result: &Result<T, Rejection>) -> Result<Reply, Status> {
-    match Postcard.encode(result) {
+    reply(Postcard.encode(result))
+}
+
+/// Responds with a type of the application, unless the client would fail to read it.
+fn respond_checked<T: Serialize + DeserializeOwned>(
+    result: &Result<T, Rejection>,
+) -> Result<Reply, Status> {
+    reply(Postcard.encode_checked(result))
+}
+
+fn reply(encoded: Result<Bytes, CodecError>) -> Result<Reply, Status> {
+    match encoded {
         Ok(body) if body.len() <= BODY_BYTES_MAX => Ok(body.into()),
         Ok(_) => {
             let text = format!("the response exceeds {MESSAGE_BYTES_MAX} bytes");

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use crate::chain::cluster::{CHAIN, CLUSTER, Cluster, run, until};
+use crate::unreadable::{Careless, Command, Value, misread};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter(u64);
@@ -132,5 +133,54 @@ fn a_panic_of_the_state_machine_stops_the_node() {
             result = client.execute(&u64::MAX) => panic!("{result:?}"),
         }
         assert!(!cluster.nodes[&1].status().is_serving);
+    });
+}
+
+#[test]
+fn a_chain_neither_misreads_nor_stores_unreadable_values() {
+    run(async {
+        let mut cluster = Cluster::<Careless>::new(1).await;
+        let mut config = cluster.config(1);
+        config.snapshot_after_bytes = 10_000;
+        let node = cluster.launch(config).await;
+        until(|| node.status().is_serving).await;
+        let client = cluster.client().await;
+        let names_field = |it| matches!(it, ChainError::Invalid(why) if why.contains("`ttl`"));
+        assert!(
+            client
+                .execute(&Command::Echo(misread()))
+                .await
+                .is_err_and(names_field)
+        );
+        assert!(
+            client
+                .query(&false, ReadFrom::Tail)
+                .await
+                .is_err_and(names_field)
+        );
+        let response = client.execute(&Command::RespondUnreadably).await;
+        assert!(
+            matches!(response, Err(ChainError::Unknown(_))),
+            "{response:?}"
+        );
+        assert_eq!(
+            client.execute(&Command::BecomeUnreadable).await,
+            Ok(Value::Plain)
+        );
+
+        // This write starts a snapshot.
+        let padding = Command::Pad("x".repeat(20_000));
+        let writing = tokio::spawn(async move { client.execute(&padding).await });
+        let error = cluster.nodes[&1].stopped().await.to_string();
+        writing.abort();
+        assert!(error.contains("serde_json::Value"), "{error}");
+        let _ = cluster.nodes.remove(&1).unwrap().shutdown().await;
+        let mut config = cluster.config(1);
+        config.snapshot_after_bytes = 1 << 20;
+        cluster.launch(config).await;
+        assert_eq!(
+            cluster.client().await.query(&true, ReadFrom::Tail).await,
+            Ok(Ok(3))
+        );
     });
 }
