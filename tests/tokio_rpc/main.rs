@@ -6,6 +6,7 @@ mod both_apis;
 mod close;
 mod connections;
 mod detect;
+mod hung;
 mod overload;
 mod pipes;
 mod pools;

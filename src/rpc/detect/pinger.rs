@@ -93,6 +93,11 @@ impl<D: Detector> Pinger<D> {
         self.postpone(now);
     }
 
+    /// Restarts the timeout at `at`, without postponing the next ping.
+    pub(crate) fn restart_timeout(&mut self, at: Time) {
+        self.detector.evidence(at);
+    }
+
     fn postpone(&mut self, now: Time) {
         self.next_ping = self.next_ping.max(Some(now + self.interval));
     }

@@ -23,8 +23,6 @@ use crate::detect::Evidence;
 /// equals the peer's initial flow-control window for the connection.
 const UNSENT_MAX: u64 = CONNECTION_WINDOW;
 
-/// How long a client's write may make no progress. Servers use their `body_timeout` instead.
-pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a closed session may take to send its last frames.
 const LINGER: Duration = Duration::from_secs(5);
 

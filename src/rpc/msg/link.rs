@@ -16,11 +16,11 @@ use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 
-use super::calls::{Action, Calls, Done, WRITE_TIMEOUT, linger};
+use super::calls::{Action, Calls, Done, linger};
 use super::error::RpcError;
 use super::ext::Ext;
 use super::link_core::{Handler, LinkCore, READ_BYTES, WRITE_BYTES, fill_batch};
-use super::session::Session;
+use super::session::{Session, WRITE_TIMEOUT};
 use super::user_timeout::shorten_timeouts;
 
 /// How often a blocked writer checks deadlines.
@@ -59,6 +59,7 @@ impl Link {
     ) -> io::Result<Arc<Self>> {
         stream.set_write_timeout(Some(DEADLINE_POLL_INTERVAL))?;
         shorten_timeouts(&stream);
+        let session = session.with_offset(stream.info().bytes_written);
         let link = Arc::new(Link {
             peer_key: stream.peer_key(),
             stream,
@@ -296,9 +297,7 @@ impl Link {
     }
 
     fn handle_deadlines(&self, core: &mut Core, now: Time) {
-        // Any packet that the transport has received counts as a sign of life.
-        core.session
-            .on_peer_activity(now - self.stream.info().since_heard);
+        core.session.on_delivery(now, self.stream.info().into());
         core.session.handle_timeout(now);
     }
 

@@ -39,6 +39,8 @@ use super::stamping::Stamping;
 
 pub use event::{Event, Request, Role};
 use frame_queue::FrameQueue;
+#[cfg(test)]
+pub(super) use keep_alive::Delivery;
 use keep_alive::KeepAlive;
 
 /// The maximum number of calls in progress in each direction.
@@ -48,6 +50,8 @@ use keep_alive::KeepAlive;
 pub const CALLS_MAX: usize = 256;
 /// The most body bytes in a call's first frame, which is also the limit of a one-way message.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
+/// How long a client's write may make no progress. Servers use their `body_timeout` instead.
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An outgoing call.
 #[derive(Debug)]

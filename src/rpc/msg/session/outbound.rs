@@ -8,26 +8,36 @@ use crate::msg::frame::{Frame, Kind};
 
 /// An outgoing frame. Frames that have waited in the session's `FrameQueue` are already encoded.
 enum Output {
-    Encoded(Bytes),
+    Encoded(Kind, Bytes),
     Frame(Frame),
 }
 
 impl Session {
     /// Returns the next frame to write. Only HELLO is sent before the peer's HELLO arrives.
     pub fn poll_output(&mut self) -> Option<Bytes> {
-        self.next_output().map(|output| match output {
-            Output::Encoded(bytes) => bytes,
-            Output::Frame(frame) => frame.encode(),
-        })
+        let (kind, bytes) = match self.next_output()? {
+            Output::Encoded(kind, bytes) => (kind, bytes),
+            Output::Frame(frame) => (frame.kind, frame.encode()),
+        };
+        self.keep_alive.on_output(kind, bytes.len());
+        Some(bytes)
     }
 
     /// Appends the next frame to `bytes`. Returns false if there is none.
     pub fn poll_output_into(&mut self, bytes: &mut Vec<u8>) -> bool {
-        match self.next_output() {
-            Some(Output::Encoded(encoded)) => bytes.extend_from_slice(&encoded),
-            Some(Output::Frame(frame)) => frame.put_into(bytes),
+        let before = bytes.len();
+        let kind = match self.next_output() {
+            Some(Output::Encoded(kind, encoded)) => {
+                bytes.extend_from_slice(&encoded);
+                kind
+            }
+            Some(Output::Frame(frame)) => {
+                frame.put_into(bytes);
+                frame.kind
+            }
             None => return false,
-        }
+        };
+        self.keep_alive.on_output(kind, bytes.len() - before);
         true
     }
 
@@ -52,7 +62,7 @@ impl Session {
             if self.is_input_paused {
                 self.process();
             }
-            return Some(Output::Encoded(queued.bytes));
+            return Some(Output::Encoded(queued.kind, queued.bytes));
         }
         let (id, piece) = self.body_queue.next()?;
         let frame = match piece {

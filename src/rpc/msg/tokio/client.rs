@@ -18,7 +18,6 @@ use tokio::time::timeout;
 use super::body::{BodyReader, BodyWriter};
 use super::driver;
 use super::link::Link;
-use crate::msg::calls::WRITE_TIMEOUT;
 use crate::msg::client::{CallOptions, ClientConfig, check_hello};
 use crate::msg::codec::Codec;
 use crate::msg::error::RpcError;
@@ -26,6 +25,7 @@ use crate::msg::ext::Ext;
 use crate::msg::health::Health;
 use crate::msg::hello::Hello;
 use crate::msg::link_core::{CloseOnDrop, LinkCore};
+use crate::msg::session::WRITE_TIMEOUT;
 use crate::msg::slots::Slots;
 
 /// An RPC client on one stream.

@@ -113,8 +113,9 @@ impl Link {
         transport.iter().for_each(shorten_timeouts);
         let clock = TaskClock::start();
         let peer_key = transport.as_ref().and_then(Stream::peer_key);
+        let offset = transport.as_ref().map_or(0, |it| it.info().bytes_written);
         let state = State {
-            core: Core::new(begin(clock.now())),
+            core: Core::new(begin(clock.now()).with_offset(offset)),
             driver: None,
             waiters: Waiters::default(),
             transport,
@@ -142,16 +143,10 @@ impl Link {
     pub(super) fn on_deadline(self: &Arc<Self>, at: Time) {
         let mut state = self.lock();
         let now = self.clock.now().max(at);
-        let heard = state
-            .transport
-            .as_ref()
-            .map(|stream| stream.info().since_heard);
-        let session = &mut state.core.session;
-        // Any packet received on the underlying stream shows that the peer is alive.
-        heard
-            .into_iter()
-            .for_each(|ago| session.on_peer_activity(now - ago));
-        session.handle_timeout(now);
+        if let Some(info) = state.transport.as_ref().map(Stream::info) {
+            state.core.session.on_delivery(now, info.into());
+        }
+        state.core.session.handle_timeout(now);
         self.unlock_and_dispatch(state);
     }
 
