@@ -5,16 +5,22 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
+use super::beat::Beat;
 use super::guard::PauseGuard;
 use super::node::{Assessment, Evidence, Incarnation, Node, Reported, Verdict};
-use super::phi::{PhiAccrual, PhiConfig};
+use super::phi::PhiConfig;
+
+/// The longest interval that a peer can announce, as a multiple of this side's. It bounds how far an
+/// announcement can postpone the peer's detection.
+const INTERVAL_RATIO_MAX: u32 = 100;
 
 /// The heartbeat interval and the detection thresholds.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct HeartbeatsConfig {
     /// The heartbeat interval, from 1 ms to 65 s.
     pub interval: Duration,
-    /// The settings of each node's detector.
+    /// The settings of each node's detector. They are relaxed for a node that announces a longer
+    /// interval.
     pub phi: PhiConfig,
     /// A node is considered stalled if its application leaves received data waiting, and reads none
     /// of it, for this long.
@@ -90,7 +96,6 @@ pub enum PeerEvent<N> {
 #[derive(Debug)]
 pub struct Heartbeats<N> {
     config: HeartbeatsConfig,
-    new_detector: PhiAccrual,
     guard: PauseGuard,
     nodes: BTreeMap<N, Node>,
     /// The events that have not been returned yet. There are at most two per node: `Restarted` and
@@ -103,7 +108,6 @@ impl<N: Ord + Clone> Heartbeats<N> {
     pub fn new(config: HeartbeatsConfig) -> Self {
         Heartbeats {
             config,
-            new_detector: PhiAccrual::new(config.phi),
             guard: PauseGuard::new(config.interval),
             nodes: BTreeMap::new(),
             events: VecDeque::new(),
@@ -112,10 +116,9 @@ impl<N: Ord + Clone> Heartbeats<N> {
 
     /// Starts monitoring a node. Events begin with its first sign of life or failed connection.
     pub fn watch(&mut self, node: N) {
-        let new_detector = &self.new_detector;
         self.nodes
             .entry(node)
-            .or_insert_with(|| Node::new(new_detector.clone()));
+            .or_insert_with(|| Node::new(self.config.phi));
     }
 
     /// Stops monitoring a node.
@@ -123,13 +126,32 @@ impl<N: Ord + Clone> Heartbeats<N> {
         self.nodes.remove(node);
     }
 
-    /// Records a heartbeat. `incarnation` is the random number that the node chose at startup.
+    /// Like [`Heartbeats::on_heartbeat`], but expects the next heartbeat after the interval that this
+    /// one announces, within 1 to 100 times this side's interval.
+    pub fn on_beat(&mut self, now: Time, node: &N, beat: &Beat) -> bool {
+        let HeartbeatsConfig {
+            interval, mut phi, ..
+        } = self.config;
+        if beat.interval > interval {
+            let longest = interval.saturating_mul(INTERVAL_RATIO_MAX);
+            phi = phi.at_least(beat.interval.min(longest));
+        }
+        self.record(now, node, beat.incarnation, phi)
+    }
+
+    /// Records a heartbeat of a node that has this side's interval. `incarnation` is the random
+    /// number that the node chose at startup.
+    ///
     /// Returns false if the node is not monitored, or the heartbeat is from before a restart.
     pub fn on_heartbeat(&mut self, now: Time, node: &N, incarnation: u64) -> bool {
+        self.record(now, node, incarnation, self.config.phi)
+    }
+
+    fn record(&mut self, now: Time, node: &N, incarnation: u64, phi: PhiConfig) -> bool {
         let Some(state) = self.nodes.get_mut(node) else {
             return false;
         };
-        match state.on_beat(now, incarnation, &self.new_detector) {
+        match state.on_beat(now, incarnation, phi) {
             Incarnation::Same => {}
             Incarnation::Old => return false,
             Incarnation::New => {

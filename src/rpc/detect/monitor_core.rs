@@ -126,7 +126,7 @@ impl Link {
                 Ok(_) if self.was_closed => {}
                 Ok(len) => {
                     if let Some(beat) = Beat::decode(&bytes[..len]) {
-                        heartbeats.on_heartbeat(now, node, beat.incarnation);
+                        heartbeats.on_beat(now, node, &beat);
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,

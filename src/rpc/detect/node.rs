@@ -7,7 +7,7 @@ use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 
 use super::detector::{Detector, Liveness};
-use super::phi::PhiAccrual;
+use super::phi::{PhiAccrual, PhiConfig};
 
 /// Transport-level information about a peer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -87,6 +87,8 @@ pub(super) enum Incarnation {
 
 #[derive(Debug)]
 pub(super) struct Node {
+    /// The settings of both detectors, which depend on the interval that the node announces.
+    phi: PhiConfig,
     /// The detector that counts every packet as a sign of life.
     transport: PhiAccrual,
     /// The detector that counts only heartbeats.
@@ -107,10 +109,11 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(new_detector: PhiAccrual) -> Self {
+    pub(super) fn new(phi: PhiConfig) -> Self {
         Node {
-            transport: new_detector.clone(),
-            beats: new_detector,
+            phi,
+            transport: PhiAccrual::new(phi),
+            beats: PhiAccrual::new(phi),
             incarnation: None,
             old_incarnations: Vec::new(),
             is_gone: false,
@@ -122,13 +125,8 @@ impl Node {
         }
     }
 
-    /// Records a heartbeat. If it shows that the node has restarted, resets the detectors.
-    pub(super) fn on_beat(
-        &mut self,
-        now: Time,
-        incarnation: u64,
-        new_detector: &PhiAccrual,
-    ) -> Incarnation {
+    /// Records a heartbeat. A restart of the node, or a change of `phi`, resets the detectors.
+    pub(super) fn on_beat(&mut self, now: Time, incarnation: u64, phi: PhiConfig) -> Incarnation {
         if self.old_incarnations.contains(&incarnation) {
             return Incarnation::Old;
         }
@@ -140,12 +138,15 @@ impl Node {
                 self.old_incarnations.push(known);
                 let (old_incarnations, reported) =
                     (std::mem::take(&mut self.old_incarnations), self.reported);
-                *self = Node::new(new_detector.clone());
+                *self = Node::new(phi);
                 (self.old_incarnations, self.reported) = (old_incarnations, reported);
                 Incarnation::New
             }
             _ => Incarnation::Same,
         };
+        if std::mem::replace(&mut self.phi, phi) != phi {
+            (self.transport, self.beats) = (PhiAccrual::new(phi), PhiAccrual::new(phi));
+        }
         self.incarnation = Some(incarnation);
         self.is_gone = false;
         self.transport.skip_stall(now);

@@ -61,6 +61,17 @@ impl PhiConfig {
             ..PhiConfig::default()
         }
     }
+
+    /// Returns settings that tolerate at least as much silence as those for this interval.
+    pub(super) fn at_least(self, interval: Duration) -> Self {
+        let least = PhiConfig::for_interval(interval);
+        PhiConfig {
+            min_std: self.min_std.max(least.min_std),
+            pause: self.pause.max(least.pause),
+            first_interval: self.first_interval.max(least.first_interval),
+            ..self
+        }
+    }
 }
 
 /// A detector whose suspicion grows with silence, and faster if past heartbeats were regular.

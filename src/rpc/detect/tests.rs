@@ -191,6 +191,17 @@ impl Harness {
         Harness { nodes, now: at(1) }
     }
 
+    /// Receives a heartbeat that announces `interval` ms, and returns the events of the next `time` ms.
+    fn announce(&mut self, interval: u64, time: u64) -> Vec<PeerEvent<char>> {
+        let beat = Beat {
+            interval: Duration::from_millis(interval),
+            incarnation: 1,
+            number: 1,
+        };
+        assert!(self.nodes.on_beat(self.now, &'b', &beat));
+        self.advance(time, None)
+    }
+
     /// Advances by `time` ms and returns the events. The node sends heartbeats if `incarnation` is
     /// set.
     fn advance(&mut self, time: u64, incarnation: Option<u64>) -> Vec<PeerEvent<char>> {
@@ -452,5 +463,27 @@ fn neither_an_outage_nor_a_stall_delays_the_next_detection() {
             Some(&down),
             "{acknowledges_from}"
         );
+    }
+}
+
+#[test]
+fn a_peer_may_have_another_interval_and_change_it() {
+    let mut harness = Harness::new();
+    let intervals = [1_000, 100, 10_000, 10, 700, 100]
+        .into_iter()
+        .flat_map(|it| [it; 10]);
+    let events = Vec::from_iter(intervals.flat_map(|it| harness.announce(it, it)));
+    assert_eq!(events, [PeerEvent::Up('b')]);
+    let down = PeerEvent::Down('b', Verdict::PathDead);
+    assert_eq!(harness.advance(700, None).last(), Some(&down));
+}
+
+#[test]
+fn an_announced_interval_counts_only_within_bounds() {
+    let down = PeerEvent::Down('b', Verdict::PathDead);
+    for (announced, counted) in [(1, 100), (1_000, 1_000), (65_535, 10_000)] {
+        let mut harness = Harness::new();
+        assert!(!harness.announce(announced, 6 * counted).contains(&down));
+        assert_eq!(harness.advance(counted, None).last(), Some(&down));
     }
 }
