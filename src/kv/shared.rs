@@ -127,6 +127,17 @@ impl NodeShared {
         metrics.membership_config.membership().clone()
     }
 
+    /// Returns whether the latest membership that this node knows includes it.
+    pub(super) fn is_member(&self) -> bool {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow();
+        metrics
+            .membership_config
+            .membership()
+            .get_node(&self.id)
+            .is_some()
+    }
+
     pub(super) fn leader(&self) -> Leader {
         if self.has_stopped() {
             return Leader::Unknown;

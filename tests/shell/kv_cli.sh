@@ -76,3 +76,10 @@ for step in 'recover' 'restore saved'; do
     for id in 1 2 3; do stop $id; done
 done
 echo "recover and restore work"
+
+for id in 1 2 3; do join= start "$binary" $id; done
+eventually kv health
+[[ $(kv change-membership 1,2 2>&1) == *'stop the removed nodes [3]'* ]] || fail "no advice to stop node 3"
+join= start "$binary" 4
+refuses '*node 4 is not a member*' local_kv list '' --eventual --nodes "$(at 4)" --timeout 3
+echo "nodes that are no members are reported"

@@ -11,6 +11,8 @@ use super::refusal::with_refusal;
 use crate::cluster::output::{Done, Output};
 
 const POLL: Duration = Duration::from_millis(100);
+/// How long a membership change waits to learn the old voters, which only its advice needs.
+const OLD_VOTERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(command: Members, out: Output) -> Done {
     let (Members::AddLearner { nodes, .. }
@@ -41,7 +43,7 @@ async fn execute(command: Members, cluster: &Cluster, out: Output) -> Done {
             cluster.client.remove_learner(id).await?;
             out.print(text, json!({ "removed": id }))
         }
-        Members::ChangeMembership { voters, .. } => cluster.set_voters(voters).await,
+        Members::ChangeMembership { voters, .. } => cluster.change_membership(voters).await,
         Members::ReplaceMember { id, address, .. } => cluster.replace(id, address).await,
         Members::SetAddress { id, address, .. } => {
             cluster.check_destination(id, &address).await?;
@@ -111,6 +113,26 @@ impl Cluster {
             }
             _ => Ok(()),
         }
+    }
+
+    async fn change_membership(&self, voters: Vec<u64>) -> Done {
+        let advice = match tokio::time::timeout(OLD_VOTERS_TIMEOUT, self.current()).await {
+            Ok(Ok(NodeStatus {
+                voters: mut removed,
+                ..
+            })) => {
+                removed.retain(|id| !voters.contains(id));
+                (!removed.is_empty()).then(|| format!("stop the removed nodes {removed:?}"))
+            }
+            _ => Some("stop any nodes that were removed".to_owned()),
+        };
+        self.set_voters(voters).await?;
+        if let Some(advice) = advice {
+            self.out.warn(&format!(
+                "{advice}; a node that has not learned of its removal answers --eventual reads with old data"
+            ));
+        }
+        Ok(())
     }
 
     async fn set_voters(&self, voters: Vec<u64>) -> Done {

@@ -23,6 +23,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl KvService {
     pub(super) async fn read(&self, read: Read, timeout: Duration) -> Outcome<Found> {
+        // Such a node gets no entries, so its state would stay empty or stale.
+        if read.consistency != Consistency::Linearizable && !self.node.is_member() {
+            let id = self.node.id;
+            return Outcome::Failed(format!(
+                "node {id} is not a member; it was removed, or has not joined yet"
+            ));
+        }
         match self.catch_up(read.consistency, timeout).await {
             Outcome::Done(()) => Outcome::Done(self.find(&read.query)),
             Outcome::Failed(why) => Outcome::Failed(why),

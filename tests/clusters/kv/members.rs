@@ -125,6 +125,40 @@ fn watch_fails_over_from_a_removed_node() {
     });
 }
 
+#[test]
+fn a_node_that_is_no_member_refuses_local_reads_but_can_be_backed_up() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let client = cluster.client().await;
+        let rev = client.put("a", "1").await.unwrap();
+        // A leader always learns of its own removal. Node 4 is never added.
+        let removed = cluster.leader().await;
+        let others = Vec::from_iter((1..=3).filter(|id| *id != removed));
+        client.change_membership(others.clone()).await.unwrap();
+        cluster.start_node(4).await;
+        cluster.nodes[&others[0]].store().wait_applied(rev).await;
+        let at = |ids: &[u64]| {
+            ids.iter()
+                .map(|id| cluster.addresses[id].to_string())
+                .collect()
+        };
+        for (id, consistency) in [
+            (removed, Consistency::Eventual),
+            (4, Consistency::Sequential(0)),
+        ] {
+            let alone = reader(at(&[id]), Duration::from_secs(2));
+            let error = alone.get("a", consistency).await.unwrap_err().to_string();
+            assert!(error.contains("is not a member"), "{error}");
+        }
+        let both = reader(at(&[4, others[0]]), STEP_TIMEOUT);
+        let found = both.get("a", Consistency::Eventual).await.unwrap();
+        assert_eq!(found.unwrap().value, "1");
+        let alone = reader(at(&[removed]), STEP_TIMEOUT);
+        let saved = alone.backup(cluster.path("saved"), Consistency::Eventual);
+        assert!(saved.await.unwrap() >= rev);
+    });
+}
+
 /// Raft stops while the process keeps running, as after a disk failure.
 #[test]
 fn node_with_stopped_raft_serves_no_reads() {
