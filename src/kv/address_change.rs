@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_raft::internal::{Leadership, Term};
 use openraft::{BasicNode, ChangeMembers, Membership};
 
-use super::shared::{Leader, NodeShared};
-use super::term::Term;
+use super::shared::NodeShared;
 
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Proposes the new addresses while this node is the leader. Once a node's new address is
 /// committed, removes the local override for that node, so that later address changes take effect.
 pub(super) async fn run(shared: Arc<NodeShared>, mut moved: BTreeMap<u64, String>) {
-    while !moved.is_empty() && !shared.has_stopped() {
+    while !moved.is_empty() && !shared.local.has_stopped() {
         tokio::time::sleep(RETRY).await;
         let Some(members) = committed_members(&shared) else {
             continue;
@@ -28,14 +28,14 @@ pub(super) async fn run(shared: Arc<NodeShared>, mut moved: BTreeMap<u64, String
             }
             differs
         });
-        if !moved.is_empty() && shared.leader() == Leader::Here {
+        if !moved.is_empty() && shared.local.leader() == Leadership::Here {
             let nodes = moved
                 .iter()
                 .map(|(id, address)| (*id, BasicNode::new(address)));
             let change = ChangeMembers::SetNodes(nodes.collect());
             let mut term = Term::current(&shared.raft);
             let changing = shared.raft.change_membership(change, false);
-            match term.wait::<_, ()>(changing).await {
+            match term.wait(changing).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => tracing::debug!(%error, "the new addresses were not stored"),
                 Err(outcome) => tracing::debug!(?outcome, "the new addresses may not be stored"),

@@ -38,7 +38,6 @@ mod directory;
 mod disk;
 mod events;
 pub mod fence;
-mod files;
 #[doc(hidden)]
 pub mod internal;
 mod lease;
@@ -46,10 +45,8 @@ mod lease;
 mod limits;
 mod machine;
 mod node;
-mod partition;
 mod proposer;
 mod protocol;
-mod purge;
 mod recipe;
 mod restore;
 mod service;
@@ -60,7 +57,6 @@ mod shared;
 mod snapshot;
 #[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod state;
-mod term;
 mod transfer;
 
 pub use access::Access;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
 use aqueduct_raft::DiskFailure;
+use aqueduct_raft::internal::{BasicTypes, SnapshotDir};
 use bytes::Bytes;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
@@ -30,7 +31,6 @@ use super::clock::{ExpiryId, LeaseClock, NotHeld, Renewal};
 use super::command::{Cmd, Request};
 use super::disk::{Disk, StoreError, guarded};
 use super::events::{EventLog, Watched, Watcher, Watchers};
-use super::files::SnapshotDir;
 use super::limits::Limits;
 use super::snapshot::read_snapshot_head;
 use super::state::{Position, StateMachine};
@@ -51,6 +51,8 @@ openraft::declare_raft_types!(
         Node = BasicNode,
         SnapshotData = SnapshotFile
 );
+
+impl BasicTypes for KvTypes {}
 
 /// A node's state machine for openraft, held in memory and persisted with redb. Clones share it.
 ///
@@ -287,7 +289,7 @@ impl Shared {
 
     /// Wraps a snapshot file and its metadata for openraft.
     fn snapshot(&self, engine: Engine, file: File) -> Result<Snapshot<KvTypes>, StoreError> {
-        let file = SnapshotFile::to_send(file, Arc::clone(&self.files), self.limits)?;
+        let file = SnapshotFile::to_send(file, Arc::clone(&self.files))?;
         Ok(Snapshot {
             meta: engine.meta(),
             snapshot: Box::new(file),
@@ -436,14 +438,14 @@ impl RaftStateMachine<KvTypes> for KvStore {
             StorageIOError::read_snapshot(signature, AnyError::new(error))
         };
         let mut snapshot = snapshot;
-        if !snapshot.is_incoming() {
+        if !snapshot.0.is_incoming() {
             // The file belongs to another store, so copy it into this store's directory first.
             let mut copy = self.begin_receiving_snapshot().await?;
             let copied = tokio::io::copy(&mut snapshot, &mut copy).await;
             copied.map_err(|error| unreadable(&error))?;
             snapshot = copy;
         }
-        let state = snapshot.into_state().await;
+        let state = snapshot.0.into_state().await;
         let state = state.map_err(|error| unreadable(&error))?;
         let installed = run_blocking(&self.shared, move |shared| shared.install(state)).await;
         installed.map_err(|error| StorageIOError::write_state_machine(error).into())

@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Listener};
-use aqueduct_raft::{DiskFailure, PeerHealth, PeerIdentity, RaftNet, RaftService, elections};
+use aqueduct_raft::internal::LocalNode;
+use aqueduct_raft::{DiskFailure, PeerHealth, PeerIdentity, RaftNet, RaftService};
 use aqueduct_rpc::internal::reserve_for_nodes;
 use aqueduct_rpc::msg::tokio::RpcServer;
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard, ServerConfig};
 use openraft::{BasicNode, Raft, ServerState, SnapshotPolicy};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use super::command::Request;
@@ -23,7 +24,7 @@ use super::proposer::Proposer;
 use super::protocol::{NodeReport, NodeStatus, REQUEST_BYTES_MAX};
 use super::service::{HANDLERS_MAX, KvService};
 use super::shared::NodeShared;
-use super::{address_change, directory, partition, purge};
+use super::{address_change, directory};
 
 /// After this time, `initialize` returns and continues in the background.
 const INITIALIZE_WAIT: Duration = Duration::from_secs(1);
@@ -253,9 +254,11 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     )
     .await
     .map_err(raft_failed)?;
+    let service = net.service(raft.clone());
     let reads = net.read_batcher(raft.clone());
     let proposer = Proposer::start(raft.clone());
-    let (partitioned, is_partitioned) = watch::channel(false);
+    let mut tasks = JoinSet::new();
+    let local = LocalNode::start(config.id, raft.clone(), net.clone(), &mut tasks);
     let shared = Arc::new(NodeShared {
         id: config.id,
         access: config.access,
@@ -266,27 +269,17 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         net,
         reads,
         proposer,
-        is_partitioned,
+        local,
         writes: tokio::sync::RwLock::new(()),
     });
-    let mut tasks = JoinSet::new();
-    let service = shared.net.service(shared.raft.clone());
     let serving = serve(Arc::clone(&shared), service, listener, config.connections);
     tasks.spawn(serving);
     tasks.spawn(stop_on_store_failure(Arc::clone(&shared)));
     tasks.spawn(expire_leases(Arc::clone(&shared)));
-    tasks.spawn(partition::run(
-        shared.raft.clone(),
-        shared.net.clone(),
-        partitioned,
-    ));
-    tasks.spawn(elections(
-        shared.raft.clone(),
-        shared.net.clone(),
-        random_seed(),
-    ));
-    tasks.spawn(purge::run(
-        Arc::clone(&shared),
+    let measured = Arc::clone(&shared);
+    tasks.spawn(shared.local.clone().purge(
+        shared.log.clone(),
+        move || measured.sizes(),
         config.snapshot_after,
         config.snapshot_after_bytes,
     ));
@@ -327,15 +320,6 @@ async fn serve(
 async fn stop_on_store_failure(shared: Arc<NodeShared>) {
     shared.store.disk_failure().wait().await;
     let _ = shared.raft.shutdown().await;
-}
-
-/// Returns a random seed for the election timer.
-fn random_seed() -> u64 {
-    let mut bytes = [0; 8];
-    // If the system's RNG fails, the seed stays 0 and nodes may time out together. That slows
-    // elections but is safe.
-    let _ = getrandom::fill(&mut bytes);
-    u64::from_ne_bytes(bytes)
 }
 
 /// Tracks deadlines while this node is the leader: restarts every TTL on election, and proposes the

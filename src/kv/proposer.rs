@@ -7,8 +7,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use aqueduct_raft::internal::{Term, Unserved};
 use openraft::Raft;
-use openraft::error::{ClientWriteError, Fatal, RaftError};
+use openraft::error::{Fatal, RaftError};
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -17,9 +18,6 @@ use tokio::time::timeout;
 use super::command::{ConflictSet, Request};
 use super::machine::KvTypes;
 use super::protocol::{Outcome, WriteOutcome, Written};
-use super::term::Term;
-use openraft::BasicNode;
-use openraft::error::ChangeMembershipError;
 
 /// How long further commands queue up while a batch is in flight. Each batch costs a disk sync, so
 /// it pays to wait for a fast commit, but not for a round trip on a long path.
@@ -119,7 +117,7 @@ async fn propose(raft: &Raft<KvTypes>, entries: Vec<Vec<Proposal>>) -> JoinHandl
             let written = async { written?.await.map_err(|_| Fatal::Stopped) };
             match term.wait(written).await {
                 Ok(written) => respond(done, written),
-                Err(unknown) => respond_to_all(done, &unknown),
+                Err(unknown) => respond_to_all(done, unknown),
             }
         }
     })
@@ -137,14 +135,14 @@ fn respond(
                 let _ = done.send(Outcome::Done(Written { index, answer }));
             }
         }
-        Ok(Err(error)) => respond_to_all(waiting, &write_failed(&RaftError::APIError(error))),
-        Err(fatal) => respond_to_all(waiting, &write_failed(&RaftError::Fatal(fatal))),
+        Ok(Err(error)) => respond_to_all(waiting, Unserved::of_write(RaftError::APIError(error))),
+        Err(fatal) => respond_to_all(waiting, Unserved::of_write(RaftError::Fatal(fatal))),
     }
 }
 
-fn respond_to_all(waiting: Vec<oneshot::Sender<WriteOutcome>>, outcome: &WriteOutcome) {
+fn respond_to_all(waiting: Vec<oneshot::Sender<WriteOutcome>>, why: Unserved) {
     for done in waiting {
-        let _ = done.send(outcome.clone());
+        let _ = done.send(why.clone().into());
     }
 }
 
@@ -172,27 +170,6 @@ fn next_batch(first: Proposal, waiting: &mut mpsc::Receiver<Proposal>) -> Vec<Ve
         entries.push(entry);
     }
     entries
-}
-
-/// Converts the error of a write that this node proposed as the leader. A write whose entry was
-/// truncated here may still be applied, because another node may have the entry and be elected.
-pub(super) fn write_failed<T>(
-    error: &RaftError<u64, ClientWriteError<u64, BasicNode>>,
-) -> Outcome<T> {
-    match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-            let leader = forward.leader_node.as_ref();
-            Outcome::Superseded(leader.map(|leader| leader.addr.clone()))
-        }
-        // The previous membership change is still in progress, so the client should retry.
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(
-            error @ ChangeMembershipError::InProgress(_),
-        )) => Outcome::Failed(error.to_string()),
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
-            Outcome::Invalid(error.to_string())
-        }
-        RaftError::Fatal(error) => Outcome::Failed(error.to_string()),
-    }
 }
 
 #[cfg(test)]

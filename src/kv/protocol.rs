@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+pub(super) use aqueduct_raft::internal::Members;
+use aqueduct_raft::internal::Unserved;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +60,18 @@ pub(super) enum Outcome<T> {
     Superseded(Option<String>),
     /// The request was not executed, and every node would reject it.
     Invalid(String),
+}
+
+impl<T> From<Unserved> for Outcome<T> {
+    fn from(unserved: Unserved) -> Self {
+        match unserved {
+            Unserved::NotLeader(leader) => Outcome::NotLeader(leader.map(|it| it.address)),
+            Unserved::NoQuorum => Outcome::NoQuorum,
+            Unserved::Failed(why) => Outcome::Failed(why),
+            Unserved::Superseded(leader) => Outcome::Superseded(leader.map(|it| it.address)),
+            Unserved::Invalid(why) => Outcome::Invalid(why),
+        }
+    }
 }
 
 /// The result of a command.
@@ -120,19 +134,6 @@ pub(super) struct Watch {
     pub(super) prefix: Bytes,
     pub(super) after: u64,
     pub(super) wait_ms: u64,
-}
-
-/// A membership change request.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) enum Members {
-    /// Adds a node that receives the log but does not vote.
-    AddLearner { id: u64, addr: String },
-    /// Sets the voters, which must already be members. Unlisted voters are removed.
-    Change { voters: Vec<u64> },
-    /// Removes a non-voting node.
-    RemoveLearner { id: u64 },
-    /// Changes the address of a voter or learner.
-    SetAddress { id: u64, addr: String },
 }
 
 /// A node's view of itself and the cluster.

@@ -6,6 +6,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use aqueduct_net::system_clock;
+use aqueduct_raft::internal::CURRENT;
 use aqueduct_raft::{DiskFailure, PeerIdentity, RedbLog, create_directory, sync_name};
 use openraft::storage::RaftLogStorage;
 use openraft::{RaftLogReader, Vote};
@@ -14,7 +15,6 @@ use super::backup::{Backup, BackupError, Draft, header, read_backup};
 use super::client::{ClientConfig, KvClient, Probe};
 use super::config::{NodeConfig, NodeError, raft};
 use super::directory::{self, LOG, STATE, UNFINISHED};
-use super::files::CURRENT;
 use super::machine::{KvStore, KvTypes, members_of, rebase};
 use super::snapshot::write_snapshot;
 use super::state::{Position, StateMachine};

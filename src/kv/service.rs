@@ -1,18 +1,17 @@
 //! [`KvService`], the RPC service that handles requests from clients and other nodes.
 
 mod backups;
-mod members;
 mod reads;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aqueduct_raft::{RaftService, ReadError};
+use aqueduct_raft::RaftService;
+use aqueduct_raft::internal::Unserved;
 use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcClient, Service};
 use aqueduct_rpc::msg::{Codec, Postcard, Status, code};
 use bytes::Bytes;
-use openraft::error::{CheckIsLeaderError, RaftError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -26,7 +25,7 @@ use super::protocol::{
     BACKUP, LEADER, MEMBERS, NOT_ADMINISTRATOR, Outcome, READ, READ_INDEX, RENEW, REPORT,
     REQUEST_BYTES_MAX, Renew, STATUS, WATCH, WRITE, WriteOutcome, Written,
 };
-use super::shared::{Leader, NodeShared};
+use super::shared::NodeShared;
 
 /// The timeout of a request whose caller has set no deadline.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,8 +56,6 @@ pub(super) struct KvService {
     /// Cached connections to current and former leaders, by address.
     leaders: Mutex<BTreeMap<String, RpcClient>>,
     names: aqueduct_rpc::discovery::Names,
-    /// A single permit that serializes membership changes.
-    changes: Arc<Semaphore>,
     /// A single permit that serializes backups, to bound their disk use.
     backups: Arc<Semaphore>,
     clients: Semaphore,
@@ -110,7 +107,6 @@ impl KvService {
             raft,
             leaders: Mutex::default(),
             names: Default::default(),
-            changes: Arc::new(Semaphore::new(1)),
             backups: Arc::new(Semaphore::new(1)),
             clients: Semaphore::new(CLIENTS_MAX),
             watches: Semaphore::new(WATCHES_MAX),
@@ -140,7 +136,10 @@ impl KvService {
             WATCH => encode(&self.watch(decode(body)?).await),
             STATUS => encode(&Outcome::Done(self.node.status())),
             REPORT => encode(&Outcome::Done(self.node.report())),
-            MEMBERS => encode(&self.change_members(decode(body)?, timeout).await),
+            MEMBERS => {
+                let changed = self.node.local.change_members(decode(body)?, timeout).await;
+                encode(&changed.map_or_else(Outcome::from, Outcome::Done))
+            }
             LEADER => encode(&self.leader(decode(body)?).await),
             _ => Err(unknown_method()),
         }
@@ -148,13 +147,7 @@ impl KvService {
 
     /// Returns the rejection to send, unless this node is the leader and has a quorum.
     fn refuse<T>(&self) -> Option<Outcome<T>> {
-        match self.node.leader() {
-            Leader::Here if self.node.net.has_quorum() => None,
-            Leader::Here => Some(Outcome::NoQuorum),
-            Leader::At(_) if *self.node.is_partitioned.borrow() => Some(Outcome::NoQuorum),
-            Leader::At(address) => Some(Outcome::NotLeader(Some(address))),
-            Leader::Unknown => Some(Outcome::NotLeader(None)),
-        }
+        self.node.local.check_leading().err().map(Outcome::from)
     }
 
     async fn write(&self, request: Request) -> WriteOutcome {
@@ -187,7 +180,7 @@ impl KvService {
         let renewal = store.begin_renewal(id);
         match self.node.reads.read_log_id().await {
             Ok(read) => store.wait_applied(read.map_or(0, |read| read.index)).await,
-            Err(error) => return read_failed(&error),
+            Err(error) => return Unserved::of_read(error).into(),
         }
         finish_renewal(store, id, renewal)
     }
@@ -215,17 +208,6 @@ fn finish_renewal(
         // changed. The client should retry.
         _ if store.may_renew(id) => Outcome::NotLeader(None),
         _ => Outcome::Done(false),
-    }
-}
-
-fn read_failed<T>(error: &ReadError<KvTypes>) -> Outcome<T> {
-    match error {
-        RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)) => {
-            let leader = forward.leader_node.as_ref();
-            Outcome::NotLeader(leader.map(|leader| leader.addr.clone()))
-        }
-        RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)) => Outcome::NoQuorum,
-        RaftError::Fatal(error) => Outcome::Failed(error.to_string()),
     }
 }
 

@@ -1,8 +1,9 @@
 //! The state that a node's handle, RPC service and background tasks share.
 
+use aqueduct_raft::internal::{Leadership, LocalNode, Sizes};
 use aqueduct_raft::{RaftNet, ReadBatcher, RedbLog};
-use openraft::{BasicNode, Membership, Raft, ServerState};
-use tokio::sync::{RwLock, watch};
+use openraft::{Raft, ServerState};
+use tokio::sync::RwLock;
 
 use super::access::Access;
 use super::config::{NodeError, raft};
@@ -22,35 +23,19 @@ pub(super) struct NodeShared {
     pub(super) net: RaftNet<KvTypes>,
     pub(super) reads: ReadBatcher<KvTypes>,
     pub(super) proposer: Proposer,
-    /// True while the node is partitioned. The cluster may then commit entries that this node
-    /// misses.
-    pub(super) is_partitioned: watch::Receiver<bool>,
+    pub(super) local: LocalNode<KvTypes>,
     /// Locked exclusively during a leadership transfer, which holds back new writes so that the
     /// next leader can catch up.
     pub(super) writes: RwLock<()>,
 }
 
-/// A node's view of which node is the leader.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Leader {
-    Here,
-    At(String),
-    Unknown,
-}
-
 impl NodeShared {
-    /// Returns whether Raft has stopped permanently, for example after a disk failure. openraft's
-    /// server metrics then keep their last values.
-    pub(super) fn has_stopped(&self) -> bool {
-        self.raft.server_metrics().has_changed().is_err()
-    }
-
     pub(super) fn status(&self) -> NodeStatus {
         let server = self.raft.server_metrics().borrow().clone();
         let data = self.raft.data_metrics().borrow().clone();
         let membership = server.membership_config.membership();
         let nodes = membership.nodes();
-        let (state, leader) = match self.has_stopped() {
+        let (state, leader) = match self.local.has_stopped() {
             true => (ServerState::Shutdown, None),
             false => (server.state, server.current_leader),
         };
@@ -87,10 +72,17 @@ impl NodeShared {
         u64::try_from(self.store.read(|state| state.bytes())).unwrap_or(u64::MAX)
     }
 
+    pub(super) fn sizes(&self) -> Sizes {
+        Sizes {
+            state: self.state_bytes(),
+            snapshot: self.store.snapshot_bytes(),
+        }
+    }
+
     pub(super) fn report(&self) -> NodeReport {
         let status = self.status();
         let last_log = self.raft.data_metrics().borrow().last_log;
-        let is_partitioned = *self.is_partitioned.borrow();
+        let is_partitioned = *self.local.is_partitioned.borrow();
         // A follower that has a leader contacts no other node, so its peer health is outdated.
         let is_calling = is_partitioned || status.leader == Some(self.id);
         let peers = status.nodes.iter().filter(|_| is_calling);
@@ -120,50 +112,19 @@ impl NodeShared {
         }
     }
 
-    /// Returns the latest membership that this node knows.
-    pub(super) fn members(&self) -> Membership<u64, BasicNode> {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow();
-        metrics.membership_config.membership().clone()
-    }
-
-    /// Returns whether the latest membership that this node knows includes it.
-    pub(super) fn is_member(&self) -> bool {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow();
-        metrics
-            .membership_config
-            .membership()
-            .get_node(&self.id)
-            .is_some()
-    }
-
-    pub(super) fn leader(&self) -> Leader {
-        if self.has_stopped() {
-            return Leader::Unknown;
-        }
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow();
-        if metrics.state == ServerState::Leader {
-            return Leader::Here;
-        }
-        let leader = metrics.current_leader.filter(|leader| *leader != self.id);
-        let membership = metrics.membership_config.membership();
-        let node = leader.and_then(|leader| membership.get_node(&leader));
-        node.map_or(Leader::Unknown, |node| Leader::At(node.addr.clone()))
-    }
-
     /// Returns the leader's address, or `None` if it is unknown or this node is partitioned.
     pub(super) fn leader_address(&self) -> Option<String> {
-        match self.leader() {
-            Leader::At(address) => (!*self.is_partitioned.borrow()).then_some(address),
-            Leader::Here if self.net.has_quorum() => {
+        match self.local.leader() {
+            Leadership::At(leader) => {
+                (!*self.local.is_partitioned.borrow()).then_some(leader.address)
+            }
+            Leadership::Here if self.net.has_quorum() => {
                 let metrics = self.raft.server_metrics();
                 let metrics = metrics.borrow();
                 let membership = metrics.membership_config.membership();
                 membership.get_node(&self.id).map(|node| node.addr.clone())
             }
-            Leader::Here | Leader::Unknown => None,
+            Leadership::Here | Leadership::Unknown => None,
         }
     }
 }

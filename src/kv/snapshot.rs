@@ -35,8 +35,6 @@ const RECORD: u8 = 4;
 const SESSION: u8 = 5;
 const RESULT: u8 = 6;
 
-/// The size in bytes of the checksum that ends a snapshot.
-pub(super) const CRC_BYTES: u64 = 4;
 /// A generous bound on the bytes that an encoded item needs in addition to its keys and values.
 const ITEM_OVERHEAD: usize = 4 << 10;
 

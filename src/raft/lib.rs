@@ -32,13 +32,16 @@ pub mod internal;
 mod keys;
 mod latency;
 mod ledger;
+mod local;
 mod log;
+mod machine;
 mod net;
 mod profile;
 mod reads;
 mod refusal;
 mod server;
 mod settings;
+mod snapshots;
 mod wire;
 
 #[cfg(fuzzing)]
@@ -58,7 +61,9 @@ pub use elections::quiet_for;
 pub use elections::{PreVoteTransport, elections, would_vote};
 pub use guard::QuorumGuard;
 pub use identity::PeerIdentity;
+pub use local::Leader;
 pub use log::{CorruptionLocation, LogConfig, OpenError, RedbLog};
+pub use machine::StateMachine;
 pub use net::{ClassHealth, NodeAddr, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
 pub use profile::RaftProfile;
 pub use reads::{ReadBatcher, ReadError};

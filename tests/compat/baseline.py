@@ -18,9 +18,22 @@ def restore_private_fields(index: dict[str, dict]) -> None:
             plain["fields"].append(key)
 
 
+def omit_moved_trait(crate: dict) -> None:
+    """Omits `chain::StateMachine`, which is now a re-export from another crate.
+
+    cargo-semver-checks cannot follow those. The step `released_api` still checks the path.
+    """
+    index = crate["index"]
+    root = index[str(crate["root"])]
+    if root["name"] == "aqueduct_chain":
+        items = root["inner"]["module"]["items"]
+        items[:] = [it for it in items if index[str(it)]["inner"].get("use", {}).get("name") != "StateMachine"]
+
+
 def main() -> None:
     crate = json.load(sys.stdin)
     restore_private_fields(crate["index"])
+    omit_moved_trait(crate)
     # One write: `json.dump` makes millions, which takes minutes if the output is unbuffered.
     sys.stdout.write(json.dumps(crate))
 

@@ -4,6 +4,7 @@ use std::io::Seek;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use aqueduct_raft::internal::{SnapshotDir, is_intact};
 use aqueduct_raft::{PeerIdentity, create_directory};
 use redb::StorageBackend;
 use tokio::sync::{Notify, watch};
@@ -11,11 +12,9 @@ use tokio::sync::{Notify, watch};
 use super::{Current, Engine, KvStore, Shared};
 use crate::disk::{Disk, StoreError};
 use crate::events::EventLog;
-use crate::files::SnapshotDir;
 use crate::limits::Limits;
 use crate::snapshot::{read_snapshot, read_snapshot_head};
 use crate::state::StateMachine;
-use crate::transfer::is_intact;
 
 impl KvStore {
     /// Opens or creates the store in a directory.

@@ -3,11 +3,11 @@
 use std::io::{BufWriter, Write};
 use std::sync::{MutexGuard, PoisonError};
 
+use aqueduct_raft::internal::TempFile;
 use openraft::storage::Snapshot;
 
 use super::{Engine, KvStore, KvTypes, Shared, run_blocking};
 use crate::disk::{Disk, StoreError, guarded};
-use crate::files::TempFile;
 
 /// The number of unsaved bytes at which changes are written to the state file as one batch.
 const BATCH_BYTES: usize = 2 << 20;

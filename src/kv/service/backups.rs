@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use aqueduct_raft::internal::TempFile;
 use aqueduct_rpc::msg::tokio::{BodyReader, Reply};
 use aqueduct_rpc::msg::{Status, code};
 use tokio::io::{AsyncRead, ReadBuf};
@@ -12,7 +13,6 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{DEFAULT_TIMEOUT, KvService, decode};
 use crate::backup::header;
-use crate::files::TempFile;
 use crate::protocol::{Consistency, Outcome};
 
 /// The size limit of a backup request, which holds only a [`Consistency`].

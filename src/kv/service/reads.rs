@@ -4,17 +4,17 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use aqueduct_net::tokio::Stream;
+use aqueduct_raft::internal::{Leadership, Unserved};
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{CallOptions, ClientConfig, RpcError, Status};
 use bytes::Bytes;
 
-use super::{KvService, decode, read_failed};
+use super::{KvService, decode};
 use crate::events::Watched;
 use crate::protocol::{
     Consistency, Found, Outcome, Query, RANGE_BYTES_MAX, RANGE_RECORDS_MAX, READ_INDEX, Read,
     WATCH_MS_MAX, Watch,
 };
-use crate::shared::Leader;
 
 /// The minimum timeout of a read-index request to the leader.
 const READ_INDEX_TIMEOUT_MIN: Duration = Duration::from_millis(500);
@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 impl KvService {
     pub(super) async fn read(&self, read: Read, timeout: Duration) -> Outcome<Found> {
         // Such a node gets no entries, so its state would stay empty or stale.
-        if read.consistency != Consistency::Linearizable && !self.node.is_member() {
+        if read.consistency != Consistency::Linearizable && !self.node.local.is_member() {
             let id = self.node.id;
             return Outcome::Failed(format!(
                 "node {id} is not a member; it was removed, or has not joined yet"
@@ -43,7 +43,7 @@ impl KvService {
         consistency: Consistency,
         timeout: Duration,
     ) -> Outcome<()> {
-        if self.node.has_stopped() {
+        if self.node.local.has_stopped() {
             return stopped();
         }
         match consistency {
@@ -100,10 +100,10 @@ impl KvService {
         loop {
             changes.mark_unchanged();
             let confirmed = async {
-                match self.node.leader() {
-                    Leader::Here => self.read_index().await,
-                    Leader::At(address) => self.request_read_index(&address).await,
-                    Leader::Unknown => std::future::pending().await,
+                match self.node.local.leader() {
+                    Leadership::Here => self.read_index().await,
+                    Leadership::At(leader) => self.request_read_index(&leader.address).await,
+                    Leadership::Unknown => std::future::pending().await,
                 }
             };
             tokio::select! {
@@ -178,7 +178,7 @@ impl KvService {
         }
         match self.node.reads.read_log_id().await {
             Ok(read) => Outcome::Done(read.map_or(0, |read| read.index)),
-            Err(error) => read_failed(&error),
+            Err(error) => Unserved::of_read(error).into(),
         }
     }
 
@@ -186,7 +186,7 @@ impl KvService {
     /// `except` to the address at which it got no response.
     pub(super) async fn leader(&self, except: Option<String>) -> Outcome<String> {
         let mut changes = self.node.raft.server_metrics();
-        let mut is_partitioned = self.node.is_partitioned.clone();
+        let mut is_partitioned = self.node.local.is_partitioned.clone();
         loop {
             changes.mark_unchanged();
             is_partitioned.mark_unchanged();
@@ -209,10 +209,10 @@ impl KvService {
     /// the revision to continue from. A partitioned node may miss events, so it returns `NoQuorum`
     /// instead.
     pub(super) async fn watch(&self, watch: Watch) -> Outcome<Watched> {
-        if self.node.has_stopped() {
+        if self.node.local.has_stopped() {
             return stopped();
         }
-        let mut is_partitioned = self.node.is_partitioned.clone();
+        let mut is_partitioned = self.node.local.is_partitioned.clone();
         tokio::select! {
             biased;
             watched = self.events(watch) => Outcome::Done(watched),
@@ -244,6 +244,6 @@ impl KvService {
 
 /// Returns the error of a stopped node, which serves nothing because its data may be arbitrarily
 /// stale.
-pub(super) fn stopped<T>() -> Outcome<T> {
+fn stopped<T>() -> Outcome<T> {
     Outcome::Failed("the node has stopped".into())
 }

@@ -6,12 +6,12 @@
 //! reachable follower lacks are therefore kept, up to a limit. An unreachable follower gets a
 //! snapshot when it returns.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{LogId, LogIdOptionExt};
 
-use super::shared::NodeShared;
+use super::{BasicTypes, LocalNode};
+use crate::log::RedbLog;
 
 /// The most entries that are kept for a slow follower, as a multiple of the number of entries
 /// between two snapshots.
@@ -22,59 +22,70 @@ const FOLLOWER_BYTES: u64 = 128 << 20;
 /// The bytes of entries that are kept even though the snapshot covers them, so that a follower that
 /// misses a few entries needs no snapshot.
 const KEPT_BYTES: u64 = 4 << 20;
-/// A follower counts as unreachable if nothing has arrived from it for this long.
-const SILENCE: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Takes snapshots and purges the log until Raft stops. `every` is the number of entries after
-/// which openraft takes a snapshot by itself.
-pub(super) async fn run(shared: Arc<NodeShared>, every: u64, snapshot_after_bytes: u64) {
-    let (log, metrics) = (&shared.log, shared.raft.data_metrics());
-    // The largest size of the state since the last snapshot, in bytes.
-    let mut peak = 0;
-    // The state's peak size before the node started is unknown, so estimate it from the snapshot's
-    // size.
-    let mut inherited = shared.store.snapshot_bytes();
-    let mut snapshot_before = metrics.borrow().snapshot;
-    while !shared.has_stopped() {
-        tokio::time::sleep(INTERVAL).await;
-        let data = metrics.borrow().clone();
-        let state = shared.state_bytes();
-        if std::mem::replace(&mut snapshot_before, data.snapshot) != data.snapshot {
-            (peak, inherited) = (shared.store.snapshot_bytes().min(peak), 0);
-        }
-        peak = peak.max(state);
-        let newer = log.bytes_from(data.snapshot.next_index());
-        // A snapshot's cost grows with the state, so a large state is snapshotted less often.
-        let is_due = newer > snapshot_after_bytes.max(state)
-            || peak.max(inherited) > (2 * state).saturating_add(snapshot_after_bytes);
-        if is_due && data.last_applied > data.snapshot {
-            let _ = shared.raft.trigger().snapshot().await;
-        }
-        let Some(snapshot) = data.snapshot else {
-            continue;
-        };
-        let followers = data.replication.unwrap_or_default().into_iter();
-        let followers = followers.filter(|(id, _)| *id != shared.id && is_reachable(&shared, *id));
-        let behind = followers.map(|(_, matched)| index(matched)).min();
-        let by_bytes = [newer + KEPT_BYTES, FOLLOWER_BYTES.max(4 * state)];
-        let by_bytes = by_bytes.map(|bytes| log.first_within(bytes).saturating_sub(1));
-        let upto = upto(snapshot.index, every, behind, by_bytes);
-        if let Some(upto) = upto.filter(|upto| *upto > index(data.purged)) {
-            let _ = shared.raft.trigger().purge_log(upto).await;
+/// The sizes in bytes that decide when a snapshot is worth its cost.
+#[derive(Clone, Copy, Debug)]
+pub struct Sizes {
+    /// The size of the state.
+    pub state: u64,
+    /// The size of the current snapshot.
+    pub snapshot: u64,
+}
+
+impl<C: BasicTypes> LocalNode<C> {
+    /// Takes snapshots and purges the log until Raft stops. `every` is the number of entries after
+    /// which openraft takes a snapshot by itself.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn purge(
+        self,
+        log: RedbLog<C>,
+        sizes: impl Fn() -> Sizes,
+        every: u64,
+        snapshot_after_bytes: u64,
+    ) {
+        let metrics = self.raft.data_metrics();
+        // The largest size of the state since the last snapshot, in bytes.
+        let mut peak = 0;
+        // The state's peak size before the node started is unknown, so estimate it from the
+        // snapshot's size.
+        let mut inherited = sizes().snapshot;
+        let mut snapshot_before = metrics.borrow().snapshot;
+        while !self.has_stopped() {
+            tokio::time::sleep(INTERVAL).await;
+            let data = metrics.borrow().clone();
+            let Sizes { state, snapshot } = sizes();
+            if std::mem::replace(&mut snapshot_before, data.snapshot) != data.snapshot {
+                (peak, inherited) = (snapshot.min(peak), 0);
+            }
+            peak = peak.max(state);
+            let newer = log.bytes_from(data.snapshot.next_index());
+            // A snapshot's cost grows with the state, so a large state is snapshotted less often.
+            let is_due = newer > snapshot_after_bytes.max(state)
+                || peak.max(inherited) > (2 * state).saturating_add(snapshot_after_bytes);
+            if is_due && data.last_applied > data.snapshot {
+                let _ = self.raft.trigger().snapshot().await;
+            }
+            let Some(snapshot) = data.snapshot else {
+                continue;
+            };
+            let followers = data.replication.unwrap_or_default().into_iter();
+            let followers = followers.filter(|(id, _)| *id != self.id && self.is_reachable(*id));
+            let behind = followers.map(|(_, matched)| index(matched)).min();
+            let by_bytes = [newer + KEPT_BYTES, FOLLOWER_BYTES.max(4 * state)];
+            let by_bytes = by_bytes.map(|bytes| log.first_within(bytes).saturating_sub(1));
+            let upto = upto(snapshot.index, every, behind, by_bytes);
+            if let Some(upto) = upto.filter(|upto| *upto > index(data.purged)) {
+                let _ = self.raft.trigger().purge_log(upto).await;
+            }
         }
     }
 }
 
 fn index(id: Option<LogId<u64>>) -> u64 {
     id.map_or(0, |id| id.index)
-}
-
-/// Returns whether a node has responded recently and has not been refused.
-pub(super) fn is_reachable(shared: &NodeShared, id: u64) -> bool {
-    let health = shared.net.peer_health(&id).unwrap_or_default();
-    let heard = [health.control, health.log, health.snapshot].map(|class| class.since_heard);
-    !health.is_refused && heard.into_iter().flatten().any(|since| since < SILENCE)
 }
 
 /// Returns the index of the last entry to purge.

@@ -6,15 +6,17 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use aqueduct_raft::{DiskFailure, sync_name};
 use portable_atomic::AtomicU64;
 
-pub(super) const CURRENT: &str = "current.snap";
+use crate::durable::{DiskFailure, sync_name};
+
+/// The name of the current snapshot.
+pub const CURRENT: &str = "current.snap";
 const UNFINISHED: &str = "unfinished-";
 
 /// A directory of snapshot files.
 #[derive(Debug)]
-pub(super) struct SnapshotDir {
+pub struct SnapshotDir {
     directory: PathBuf,
     next: AtomicU64,
     /// The log index of the current snapshot. An older snapshot that finishes later does not
@@ -27,9 +29,10 @@ pub(super) struct SnapshotDir {
 
 /// A temporary snapshot file. It is removed on drop unless it has been published.
 #[derive(Debug)]
-pub(super) struct TempFile {
+pub struct TempFile {
     path: PathBuf,
-    pub(super) file: File,
+    /// The open file.
+    pub file: File,
 }
 
 impl Drop for TempFile {
@@ -41,7 +44,7 @@ impl Drop for TempFile {
 
 impl SnapshotDir {
     /// Opens the directory, and removes temporary files left by an earlier run.
-    pub(super) fn open(directory: &Path, failure: DiskFailure) -> io::Result<Self> {
+    pub fn open(directory: &Path, failure: DiskFailure) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
@@ -60,7 +63,7 @@ impl SnapshotDir {
     }
 
     /// Creates an empty temporary file.
-    pub(super) fn begin(&self) -> io::Result<TempFile> {
+    pub fn begin(&self) -> io::Result<TempFile> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{UNFINISHED}{number}"));
         let mut options = File::options();
@@ -75,7 +78,7 @@ impl SnapshotDir {
 
     /// Atomically and durably makes this file the current snapshot, unless the current one has a
     /// higher index. A failure stops the node.
-    pub(super) fn publish(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
+    pub fn publish(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
         self.replace_current(unfinished, index)
             .inspect_err(|error| {
                 self.failure
@@ -99,7 +102,7 @@ impl SnapshotDir {
     }
 
     /// Opens the current snapshot, if there is one.
-    pub(super) fn current(&self) -> io::Result<Option<File>> {
+    pub fn current(&self) -> io::Result<Option<File>> {
         match File::open(self.directory.join(CURRENT)) {
             Ok(file) => Ok(Some(file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -108,7 +111,7 @@ impl SnapshotDir {
     }
 
     /// Records the index of a snapshot that an earlier run of the node published.
-    pub(super) fn on_found(&self, index: u64) {
+    pub fn on_found(&self, index: u64) {
         let mut published = self
             .published
             .lock()
@@ -117,16 +120,17 @@ impl SnapshotDir {
     }
 
     /// Deletes the current snapshot.
-    pub(super) fn discard(&self) -> io::Result<()> {
+    pub fn discard(&self) -> io::Result<()> {
         fs::remove_file(self.directory.join(CURRENT))
     }
 
     /// Marks the current snapshot as corrupt, so that the next request for it builds a new one.
-    pub(super) fn mark_corrupt(&self) {
+    pub fn mark_corrupt(&self) {
         self.is_corrupt.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_corrupt(&self) -> bool {
+    /// Returns whether the current snapshot has been marked as corrupt.
+    pub fn is_corrupt(&self) -> bool {
         self.is_corrupt.load(Ordering::Relaxed)
     }
 }

@@ -5,14 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{BasicNode, ChangeMembers};
+use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::KvService;
-use super::reads::stopped;
-use crate::proposer::write_failed;
-use crate::protocol::{Members, Outcome};
-use crate::purge::is_reachable;
-use crate::term::Term;
+use super::term::Term;
+use super::unserved::Unserved;
+use super::{BasicTypes, LocalNode};
 
 /// The maximum length of a member's address in bytes: a host name of up to 253 (RFC 1035, section
 /// 2.3.4), and a port.
@@ -28,23 +26,44 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// between validating a request and proposing it.
 type Permit = Arc<OwnedSemaphorePermit>;
 
-impl KvService {
-    pub(super) async fn change_members(&self, members: Members, timeout: Duration) -> Outcome<()> {
-        if let Some(refused) = self.refuse() {
-            return refused;
-        }
+/// A membership change request. Its encoding is part of the store's protocol.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum Members {
+    /// Adds a node that receives the log but does not vote.
+    AddLearner { id: u64, addr: String },
+    /// Sets the voters, which must already be members. Unlisted voters are removed.
+    Change { voters: Vec<u64> },
+    /// Removes a non-voting node.
+    RemoveLearner { id: u64 },
+    /// Changes the address of a voter or learner.
+    SetAddress { id: u64, addr: String },
+}
+
+impl<C: BasicTypes> LocalNode<C> {
+    /// Validates a change and commits it. `timeout` bounds each wait for other nodes to respond.
+    ///
+    /// # Cancel safety
+    /// A change that has been proposed continues.
+    pub async fn change_members(
+        &self,
+        members: Members,
+        timeout: Duration,
+    ) -> Result<(), Unserved> {
+        self.check_leading()?;
         let Ok(permit) = self.changes.clone().try_acquire_owned().map(Arc::new) else {
-            return Outcome::Failed("another membership change is in progress".to_owned());
+            return Err(Unserved::Failed(
+                "another membership change is in progress".to_owned(),
+            ));
         };
-        if self.node.members().get_node(&self.node.id).is_none() {
+        if !self.is_member() {
             // A removed leader remains the leader briefly, but openraft accepts no change from it.
-            return Outcome::NotLeader(None);
+            return Err(Unserved::NotLeader(None));
         }
-        if let Some(exceeded_limit) = exceeded_limit(&members, self.node.members().nodes().count())
-        {
-            return Outcome::Invalid(exceeded_limit);
+        if let Some(exceeded_limit) = exceeded_limit(&members, self.members().nodes().count()) {
+            return Err(Unserved::Invalid(exceeded_limit));
         }
-        let changed = match members {
+        match members {
             Members::AddLearner { id, addr } => self.add_learner(&permit, id, addr).await,
             Members::Change { voters } => {
                 let voters = voters.into_iter().collect();
@@ -52,19 +71,14 @@ impl KvService {
             }
             Members::RemoveLearner { id } => self.remove_learner(&permit, id).await,
             Members::SetAddress { id, addr } => self.set_address(&permit, id, addr, timeout).await,
-        };
-        changed.map_or_else(|failed| failed, Outcome::Done)
+        }
     }
 
-    async fn add_learner(&self, permit: &Permit, id: u64, addr: String) -> Result<(), Outcome<()>> {
-        let members = self.node.members();
+    async fn add_learner(&self, permit: &Permit, id: u64, addr: String) -> Result<(), Unserved> {
+        let members = self.members();
         // An existing learner is removed and added again if its address differs or this leader
         // refuses it as a peer because of the data that it holds.
-        let is_refused = self
-            .node
-            .net
-            .peer_health(&id)
-            .is_some_and(|it| it.is_refused);
+        let is_refused = self.net.peer_health(&id).is_some_and(|it| it.is_refused);
         let known = members
             .get_node(&id)
             .filter(|known| known.addr != addr || is_refused);
@@ -73,7 +87,7 @@ impl KvService {
                 let what = format!(
                     "node {id} is a voter at {addr}; change its address or replace it instead"
                 );
-                return Err(Outcome::Invalid(what));
+                return Err(Unserved::Invalid(what));
             }
             // Remove the learner first, because openraft would keep the old address.
             self.change(permit, ChangeMembers::RemoveNodes([id].into()))
@@ -82,24 +96,24 @@ impl KvService {
         if known.is_some() || members.get_node(&id).is_none() {
             // The removal of an earlier member with this ID must be committed first.
             self.await_committed_membership().await?;
-            let readmitted = self.node.net.readmit(&id).await;
-            readmitted.map_err(|error| Outcome::Failed(error.to_string()))?;
+            let readmitted = self.net.readmit(&id).await;
+            readmitted.map_err(|error| Unserved::Failed(error.to_string()))?;
         }
         let learner = ChangeMembers::AddNodes([(id, BasicNode { addr })].into());
         self.change(permit, learner).await
     }
 
-    async fn await_committed_membership(&self) -> Result<(), Outcome<()>> {
+    async fn await_committed_membership(&self) -> Result<(), Unserved> {
         let entry = *self
-            .node
             .raft
             .server_metrics()
             .borrow()
             .membership_config
             .log_id();
-        let applied = self.node.store.wait_applied(entry.map_or(0, |id| id.index));
-        Term::current(&self.node.raft).wait(applied).await?;
-        self.refuse().map_or(Ok(()), Err)
+        let mut metrics = self.raft.data_metrics();
+        let applied = async { drop(metrics.wait_for(|it| it.last_applied >= entry).await) };
+        Term::current(&self.raft).wait(applied).await?;
+        self.check_leading()
     }
 
     async fn set_address(
@@ -108,16 +122,16 @@ impl KvService {
         id: u64,
         addr: String,
         timeout: Duration,
-    ) -> Result<(), Outcome<()>> {
-        let (node, members) = (&self.node, self.node.members());
+    ) -> Result<(), Unserved> {
+        let members = self.members();
         if members.get_node(&id).is_none() {
-            return Err(Outcome::Invalid(format!("node {id} is not a member")));
+            return Err(Unserved::Invalid(format!("node {id} is not a member")));
         }
         if let Some((other, _)) = members
             .nodes()
             .find(|(other, it)| **other != id && it.addr == addr)
         {
-            return Err(Outcome::Invalid(format!(
+            return Err(Unserved::Invalid(format!(
                 "{addr} is the address of node {other}"
             )));
         }
@@ -125,9 +139,9 @@ impl KvService {
         // other voters must therefore form a majority without the node that moves.
         for voters in members.get_joint_config() {
             let is_unavailable =
-                |voter| voter != node.id && (voter == id || !is_reachable(node, voter));
+                |voter| voter != self.id && (voter == id || !self.is_reachable(voter));
             if let Some(unavailable) = still_missing(voters, is_unavailable, timeout).await {
-                return Err(Outcome::Invalid(format!(
+                return Err(Unserved::Invalid(format!(
                     "without {unavailable:?}, voters {voters:?} have no majority; restart the nodes with their new addresses instead"
                 )));
             }
@@ -144,14 +158,14 @@ impl KvService {
         permit: &Permit,
         voters: BTreeSet<u64>,
         timeout: Duration,
-    ) -> Result<(), Outcome<()>> {
+    ) -> Result<(), Unserved> {
         if let Some(silent) = self.silent_majority(&voters, timeout).await {
-            return Err(Outcome::Invalid(format!(
+            return Err(Unserved::Invalid(format!(
                 "nodes {silent:?} are unreachable, and the rest are not a majority of {voters:?}"
             )));
         }
         self.check_caught_up(&voters, timeout).await?;
-        if !voters.contains(&self.node.id) {
+        if !voters.contains(&self.id) {
             self.check_unfinished(&voters)?;
             self.check_leader_removal(timeout).await?;
         }
@@ -165,16 +179,16 @@ impl KvService {
         &self,
         voters: &BTreeSet<u64>,
         timeout: Duration,
-    ) -> Result<(), Outcome<()>> {
-        let members = self.node.members();
+    ) -> Result<(), Unserved> {
+        let members = self.members();
         for id in members.learner_ids().filter(|id| voters.contains(id)) {
-            let is_behind = |id| !self.node.net.may_promote(&id);
+            let is_behind = |id| !self.net.may_promote(&id);
             if still_missing(&[id].into(), is_behind, timeout)
                 .await
                 .is_some()
             {
                 let what = format!("node {id} has rejoined the cluster and has not caught up yet");
-                return Err(Outcome::Invalid(what));
+                return Err(Unserved::Invalid(what));
             }
         }
         Ok(())
@@ -185,12 +199,12 @@ impl KvService {
     ///
     /// A change takes two log entries. After the first entry of a different change, this leader
     /// would no longer be a member, and could not propose the second entry.
-    fn check_unfinished(&self, voters: &BTreeSet<u64>) -> Result<(), Outcome<()>> {
-        match self.node.members().get_joint_config().as_slice() {
-            [_, next] if next != voters && !next.contains(&self.node.id) => {
+    fn check_unfinished(&self, voters: &BTreeSet<u64>) -> Result<(), Unserved> {
+        match self.members().get_joint_config().as_slice() {
+            [_, next] if next != voters && !next.contains(&self.id) => {
                 let what =
                     format!("the membership change to {next:?} is not finished; repeat it first");
-                Err(Outcome::Invalid(what))
+                Err(Unserved::Invalid(what))
             }
             _ => Ok(()),
         }
@@ -201,12 +215,12 @@ impl KvService {
     /// The leader may crash before any other node has the entry that removes it. openraft then lets
     /// the old leader neither campaign nor vote for nodes that lack that entry (Ongaro's thesis,
     /// section 4.2.2).
-    async fn check_leader_removal(&self, timeout: Duration) -> Result<(), Outcome<()>> {
-        let (node, id) = (&self.node, self.node.id);
-        for voters in node.members().get_joint_config() {
-            let is_unavailable = |voter| voter == id || !is_reachable(node, voter);
+    async fn check_leader_removal(&self, timeout: Duration) -> Result<(), Unserved> {
+        let id = self.id;
+        for voters in self.members().get_joint_config() {
+            let is_unavailable = |voter| voter == id || !self.is_reachable(voter);
             if let Some(unavailable) = still_missing(voters, is_unavailable, timeout).await {
-                return Err(Outcome::Invalid(format!(
+                return Err(Unserved::Invalid(format!(
                     "cannot remove leader {id}: without {unavailable:?}, voters {voters:?} have no majority to elect another; first add voters or remove unreachable ones"
                 )));
             }
@@ -214,10 +228,10 @@ impl KvService {
         Ok(())
     }
 
-    async fn remove_learner(&self, permit: &Permit, id: u64) -> Result<(), Outcome<()>> {
-        if self.node.members().voter_ids().any(|voter| voter == id) {
+    async fn remove_learner(&self, permit: &Permit, id: u64) -> Result<(), Unserved> {
+        if self.members().voter_ids().any(|voter| voter == id) {
             let what = format!("node {id} is a voter; remove it with a membership change");
-            return Err(Outcome::Invalid(what));
+            return Err(Unserved::Invalid(what));
         }
         self.change(permit, ChangeMembers::RemoveNodes([id].into()))
             .await
@@ -230,30 +244,30 @@ impl KvService {
         &self,
         permit: &Permit,
         change: ChangeMembers<u64, BasicNode>,
-    ) -> Result<(), Outcome<()>> {
-        let (raft, mut is_partitioned) = (self.node.raft.clone(), self.node.is_partitioned.clone());
+    ) -> Result<(), Unserved> {
+        let (raft, mut is_partitioned) = (self.raft.clone(), self.is_partitioned.clone());
         let permit = permit.clone();
         let changing = tokio::spawn(async move {
             let (_permit, mut term) = (permit, Term::current(&raft));
             tokio::select! {
                 changed = term.wait(raft.change_membership(change, false)) => {
-                    changed?.map(drop).map_err(|error| write_failed(&error))
+                    changed?.map(drop).map_err(Unserved::of_write)
                 }
                 // The sender is dropped when the node stops. This task must then release its Raft
                 // handle.
-                _ = is_partitioned.wait_for(|_| false) => Err(stopped()),
+                _ = is_partitioned.wait_for(|_| false) => Err(Unserved::stopped()),
             }
         });
-        changing.await.unwrap_or_else(|_| Err(stopped()))
+        changing.await.unwrap_or_else(|_| Err(Unserved::stopped()))
     }
 
     /// Returns the unreachable voters if the reachable ones do not form a majority. openraft would
     /// start a change to such voters anyway, and could then neither commit nor undo it.
     async fn silent_majority(&self, voters: &BTreeSet<u64>, timeout: Duration) -> Option<Vec<u64>> {
-        let (node, members) = (&self.node, self.node.members());
+        let members = self.members();
         // openraft itself rejects voters that are not members.
         let is_silent =
-            |id: u64| id != node.id && members.get_node(&id).is_some() && !is_reachable(node, id);
+            |id: u64| id != self.id && members.get_node(&id).is_some() && !self.is_reachable(id);
         still_missing(voters, is_silent, timeout).await
     }
 }

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use aqueduct_raft::{RaftNet, quiet_for};
 use openraft::Raft;
 use tokio::sync::watch;
 
-use super::machine::KvTypes;
+use super::BasicTypes;
+use crate::elections::quiet_for;
+use crate::net::RaftNet;
 
 /// Keeps `is_partitioned` up to date until Raft stops, and then sets it to true permanently.
-pub(super) async fn run(
-    raft: Raft<KvTypes>,
-    net: RaftNet<KvTypes>,
+pub(super) async fn run<C: BasicTypes>(
+    raft: Raft<C>,
+    net: RaftNet<C>,
     is_partitioned: watch::Sender<bool>,
 ) {
     let config = raft.config();

@@ -8,20 +8,21 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::{BasicNode, Raft, ServerState, Vote};
 use tokio::sync::watch;
 
-use super::machine::KvTypes;
-use super::protocol::Outcome;
+use super::BasicTypes;
+use super::unserved::{Leader, Unserved};
 
 type Metrics = RaftServerMetrics<u64, BasicNode>;
 
 /// The term in which a proposal is made. It does not keep Raft running.
-pub(super) struct Term {
+#[derive(Debug)]
+pub struct Term {
     vote: Vote<u64>,
     metrics: watch::Receiver<Metrics>,
 }
 
 impl Term {
     /// Returns the node's current term. Call it before proposing.
-    pub(super) fn current(raft: &Raft<KvTypes>) -> Self {
+    pub fn current(raft: &Raft<impl BasicTypes>) -> Self {
         let metrics = raft.server_metrics();
         let vote = metrics.borrow().vote;
         Term { vote, metrics }
@@ -31,26 +32,21 @@ impl Term {
     ///
     /// # Errors
     /// An outcome that leaves the result unknown, because a later leader may commit the entry.
-    pub(super) async fn wait<T, A>(
-        &mut self,
-        proposal: impl Future<Output = T>,
-    ) -> Result<T, Outcome<A>> {
+    ///
+    /// # Cancel safety
+    /// The entry may still be committed.
+    pub async fn wait<T>(&mut self, proposal: impl Future<Output = T>) -> Result<T, Unserved> {
         let has_ended = |now: &Metrics| now.state != ServerState::Leader || now.vote != self.vote;
         tokio::select! {
             // A leader that removes itself steps down just after its response.
             biased;
             response = proposal => Ok(response),
             ended = self.metrics.wait_for(has_ended) => Err(match ended {
-                Ok(now) => Outcome::Superseded(leader_address(&now)),
-                Err(_) => Outcome::Failed("the node has stopped".into()),
+                Ok(now) => Unserved::Superseded(Leader::of(&now)),
+                Err(_) => Unserved::stopped(),
             }),
         }
     }
-}
-
-fn leader_address(metrics: &Metrics) -> Option<String> {
-    let members = metrics.membership_config.membership();
-    Some(members.get_node(&metrics.current_leader?)?.addr.clone())
 }
 
 #[cfg(test)]
@@ -71,7 +67,7 @@ mod tests {
     }
 
     /// Returns how the wait for an unanswered proposal ends, if it does.
-    async fn end(term: &mut Term) -> Option<Outcome<()>> {
+    async fn end(term: &mut Term) -> Option<Unserved> {
         let waiting = tokio::time::timeout(Duration::from_secs(3_600), term.wait(pending::<()>()));
         waiting.await.ok()?.err()
     }
@@ -87,14 +83,14 @@ mod tests {
             raft.send_modify(|it| it.current_leader = Some(1));
             assert_eq!(end(&mut term).await, None);
             raft.send_modify(change);
-            assert_eq!(end(&mut term).await, Some(Outcome::Superseded(None)));
-            assert_eq!(term.wait::<_, ()>(ready(7)).await, Ok(7));
+            assert_eq!(end(&mut term).await, Some(Unserved::Superseded(None)));
+            assert_eq!(term.wait(ready(7)).await, Ok(7));
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_wait_ends_when_raft_stops() {
         let (_, mut term) = leading();
-        assert!(matches!(end(&mut term).await, Some(Outcome::Failed(_))));
+        assert!(matches!(end(&mut term).await, Some(Unserved::Failed(_))));
     }
 }

@@ -1,0 +1,7 @@
+//! Snapshot files of any format that ends with a big-endian CRC-32C of all earlier bytes.
+
+mod files;
+mod transfer;
+
+pub use files::{CURRENT, SnapshotDir, TempFile};
+pub use transfer::{Transfer, is_intact};
