@@ -102,7 +102,7 @@
 //! | `sim` | `aqueduct::sim`, a deterministic network simulator |
 //! | `trace` | qlog traces, enabled by `Config::with_trace_dir` |
 //! | `rpc` | `aqueduct::{msg, detect, clock, discovery}`: RPC, failure detection, logical clocks |
-//! | `raft` | `aqueduct::raft`, a log store and network for openraft (Rust 1.90) |
+//! | `raft` | `aqueduct::raft`, your state machine on Raft, and its parts for openraft (Rust 1.90) |
 //! | `kv` | `aqueduct::kv`, a replicated key-value store (Rust 1.90) |
 //! | `chain` | `aqueduct::chain`, chain replication with `kv` as its control plane (Rust 1.90) |
 //!

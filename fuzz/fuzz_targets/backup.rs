@@ -1,12 +1,22 @@
-//! Parses a backup file and its snapshot. Any accepted state must survive a round trip.
+//! Parses a backup file, and a `RaftNode`'s snapshot. Any accepted state must survive a round trip.
 
 #![no_main]
 
+use aqueduct::chain::Store;
 use aqueduct::kv::{Limits, read_backup, read_snapshot, write_snapshot};
+use aqueduct::raft::internal::recode_snapshot;
 
 const HEADER_BYTES: usize = 26;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    let sealed = [bytes, &crc32c::crc32c(bytes).to_be_bytes()].concat();
+    for file in [bytes, &sealed] {
+        if let Ok(snapshot) = recode_snapshot::<Store>(file) {
+            let again = recode_snapshot::<Store>(&snapshot).expect("it is valid");
+            assert_eq!(again, snapshot);
+        }
+    }
+
     // Also try a copy with a corrected checksum, because random changes fail the checksum test.
     let mut corrected = bytes.to_vec();
     if let Some((content, sum)) = corrected

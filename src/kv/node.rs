@@ -276,13 +276,7 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     tasks.spawn(serving);
     tasks.spawn(stop_on_store_failure(Arc::clone(&shared)));
     tasks.spawn(expire_leases(Arc::clone(&shared)));
-    let measured = Arc::clone(&shared);
-    tasks.spawn(shared.local.clone().purge(
-        shared.log.clone(),
-        move || measured.sizes(),
-        config.snapshot_after,
-        config.snapshot_after_bytes,
-    ));
+    tasks.spawn(Arc::clone(&shared).purge(config.snapshot_after, config.snapshot_after_bytes));
     tasks.spawn(address_change::run(Arc::clone(&shared), config.moved));
     let tasks = Mutex::new(tasks);
     Ok(KvNode { shared, tasks })

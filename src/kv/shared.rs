@@ -1,6 +1,8 @@
 //! The state that a node's handle, RPC service and background tasks share.
 
-use aqueduct_raft::internal::{Leadership, LocalNode, Sizes};
+use std::sync::Arc;
+
+use aqueduct_raft::internal::{Leadership, LocalNode};
 use aqueduct_raft::{RaftNet, ReadBatcher, RedbLog};
 use openraft::{Raft, ServerState};
 use tokio::sync::RwLock;
@@ -72,11 +74,12 @@ impl NodeShared {
         u64::try_from(self.store.read(|state| state.bytes())).unwrap_or(u64::MAX)
     }
 
-    pub(super) fn sizes(&self) -> Sizes {
-        Sizes {
-            state: self.state_bytes(),
-            snapshot: self.store.snapshot_bytes(),
-        }
+    /// Takes snapshots and purges the log until Raft stops.
+    pub(super) async fn purge(self: Arc<Self>, every: u64, bytes: u64) {
+        let (state, snapshot) = (|| self.state_bytes(), || self.store.snapshot_bytes());
+        self.local
+            .purge(&self.log, [&state, &snapshot], every, bytes)
+            .await;
     }
 
     pub(super) fn report(&self) -> NodeReport {

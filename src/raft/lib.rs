@@ -1,5 +1,7 @@
-//! A log store and a network for [openraft](https://docs.rs/openraft/0.9) 0.9. You supply the state
-//! machine.
+//! Raft, built on [openraft](https://docs.rs/openraft/0.9) 0.9.
+//!
+//! [`RaftNode`] replicates a [`StateMachine`] of yours. Its parts also serve a program that uses
+//! openraft directly:
 //!
 //! * [`RedbLog`] stores the log and vote, with checksums.
 //! * [`RaftNet`] calls other nodes, and [`RaftService`] and [`RaftServer`] respond.
@@ -36,6 +38,7 @@ mod local;
 mod log;
 mod machine;
 mod net;
+mod node;
 mod profile;
 mod reads;
 mod refusal;
@@ -65,6 +68,7 @@ pub use local::Leader;
 pub use log::{CorruptionLocation, LogConfig, OpenError, RedbLog};
 pub use machine::StateMachine;
 pub use net::{ClassHealth, NodeAddr, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
+pub use node::{NodeConfig, NodeError, NodeStatus, RaftNode, RequestError};
 pub use profile::RaftProfile;
 pub use reads::{ReadBatcher, ReadError};
 pub use refusal::{Refusal, RefusalCause};

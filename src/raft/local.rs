@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 pub use self::members::Members;
-pub use self::purge::Sizes;
+pub(crate) use self::members::{ADDR_BYTES_MAX, MEMBERS_MAX};
 pub use self::term::Term;
 pub use self::unserved::{Leader, Unserved};
 use crate::elections::elections;

@@ -14,9 +14,9 @@ use super::{BasicTypes, LocalNode};
 
 /// The maximum length of a member's address in bytes: a host name of up to 253 (RFC 1035, section
 /// 2.3.4), and a port.
-const ADDR_BYTES_MAX: usize = 260;
+pub(crate) const ADDR_BYTES_MAX: usize = 260;
 /// The maximum number of members, including learners.
-const MEMBERS_MAX: usize = 256;
+pub(crate) const MEMBERS_MAX: usize = 256;
 /// How long a newly added node has to respond for the first time.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which a node's reachability is polled.

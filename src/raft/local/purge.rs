@@ -24,15 +24,6 @@ const FOLLOWER_BYTES: u64 = 128 << 20;
 const KEPT_BYTES: u64 = 4 << 20;
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// The sizes in bytes that decide when a snapshot is worth its cost.
-#[derive(Clone, Copy, Debug)]
-pub struct Sizes {
-    /// The size of the state.
-    pub state: u64,
-    /// The size of the current snapshot.
-    pub snapshot: u64,
-}
-
 impl<C: BasicTypes> LocalNode<C> {
     /// Takes snapshots and purges the log until Raft stops. `every` is the number of entries after
     /// which openraft takes a snapshot by itself.
@@ -40,9 +31,9 @@ impl<C: BasicTypes> LocalNode<C> {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn purge(
-        self,
-        log: RedbLog<C>,
-        sizes: impl Fn() -> Sizes,
+        &self,
+        log: &RedbLog<C>,
+        [state_bytes, snapshot_bytes]: [&(dyn Fn() -> u64 + Sync); 2],
         every: u64,
         snapshot_after_bytes: u64,
     ) {
@@ -51,14 +42,14 @@ impl<C: BasicTypes> LocalNode<C> {
         let mut peak = 0;
         // The state's peak size before the node started is unknown, so estimate it from the
         // snapshot's size.
-        let mut inherited = sizes().snapshot;
+        let mut inherited = snapshot_bytes();
         let mut snapshot_before = metrics.borrow().snapshot;
         while !self.has_stopped() {
             tokio::time::sleep(INTERVAL).await;
             let data = metrics.borrow().clone();
-            let Sizes { state, snapshot } = sizes();
+            let state = state_bytes();
             if std::mem::replace(&mut snapshot_before, data.snapshot) != data.snapshot {
-                (peak, inherited) = (snapshot.min(peak), 0);
+                (peak, inherited) = (snapshot_bytes().min(peak), 0);
             }
             peak = peak.max(state);
             let newer = log.bytes_from(data.snapshot.next_index());

@@ -1,0 +1,280 @@
+//! [`RaftNode`], which replicates the application's state machine.
+
+mod config;
+mod directory;
+mod error;
+mod format;
+mod running;
+mod state;
+mod store;
+
+use std::any::Any;
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use aqueduct_net::tokio::Endpoint;
+use aqueduct_rpc::msg::{Codec, Postcard};
+
+pub use self::config::NodeConfig;
+pub use self::error::{NodeError, RequestError};
+pub use self::format::recode_snapshot;
+pub use self::running::NodeStatus;
+use self::running::Running;
+use self::state::{MachineType, State};
+use crate::local::{Leader, Members};
+use crate::log::{LogConfig, RedbLog};
+use crate::machine::StateMachine;
+
+/// A member of a Raft cluster, with its copy of the state `S` in memory.
+///
+/// It keeps the log and snapshots in its directory. Clones share the node, and dropping the last one
+/// stops it. Every request ends within [`NodeConfig::timeout`], and none is retried or forwarded.
+///
+/// ```
+/// # mod aqueduct { pub use aqueduct_raft as raft; }
+/// use aqueduct::raft::{NodeConfig, RaftNode};
+/// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// # struct Counter(u64);
+/// # impl aqueduct::raft::StateMachine for Counter {
+/// #     const NAME: &str = "counter";
+/// #     type Command = u64;
+/// #     type Response = u64;
+/// #     type Query = ();
+/// #     type Answer = u64;
+/// #     fn apply(&mut self, _: u64, amount: u64) -> u64 { self.0 += amount; self.0 }
+/// #     fn query(&self, (): &()) -> u64 { self.0 }
+/// # }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let directory = tempfile::tempdir()?;
+/// let config = NodeConfig::new(1, [(1, "127.0.0.1:0")], directory.path());
+/// let node = RaftNode::<Counter>::start(config).await?;
+/// node.leader_changed(None).await?;
+/// assert_eq!(node.write(&5).await?, 5);
+/// assert_eq!(node.read(&()).await?, 5);
+/// node.shutdown().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct RaftNode<S> {
+    /// It is `None` after a shutdown.
+    running: Arc<Mutex<Option<Arc<Running>>>>,
+    machine: PhantomData<fn() -> S>,
+}
+
+impl<S: StateMachine> RaftNode<S> {
+    /// Starts a node with the state in its directory. It does not wait for the other members.
+    ///
+    /// # Errors
+    /// See [`NodeError`].
+    ///
+    /// # Cancel safety
+    /// Cancelling leaves nothing running once the directory has been read.
+    pub async fn start(config: NodeConfig) -> Result<Self, NodeError> {
+        Running::start(config, MachineType::of::<S>(), None)
+            .await
+            .map(RaftNode::new)
+    }
+
+    /// Applies a command, and returns its response once a majority has stored it. Call it on the
+    /// leader.
+    ///
+    /// # Errors
+    /// [`RequestError::maybe_applied`] tells whether the command may take effect nonetheless. One that
+    /// exceeds 4 MiB, or that postcard cannot read back, is [`RequestError::Invalid`].
+    ///
+    /// # Cancel safety
+    /// A cancelled command is applied once or not at all.
+    pub async fn write(&self, command: &S::Command) -> Result<S::Response, RequestError> {
+        let command = Postcard.encode_checked(command);
+        let command = command.map_err(|error| RequestError::Invalid(error.to_string()))?;
+        let response = self.running()?.write(command).await?;
+        let response = Postcard.decode(&response);
+        response.map_err(|error| RequestError::UnreadableResponse(error.to_string()))
+    }
+
+    /// Reads a state that includes every write that completed before the call. Call it on the leader.
+    ///
+    /// # Errors
+    /// [`RequestError::NotLeader`], [`RequestError::Unavailable`] or [`RequestError::Stopped`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn read(&self, query: &S::Query) -> Result<S::Answer, RequestError> {
+        Ok(Self::machine(&*self.running()?.current_state().await?).query(query))
+    }
+
+    /// Reads this node's state, which may be stale. It needs no leader.
+    ///
+    /// # Errors
+    /// [`RequestError::Unavailable`] if the node is no member, or [`RequestError::Stopped`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn read_local(&self, query: &S::Query) -> Result<S::Answer, RequestError> {
+        Ok(Self::machine(&*self.running()?.local_state().await?).query(query))
+    }
+
+    /// Returns this node's view of the cluster.
+    ///
+    /// # Errors
+    /// [`RequestError::Stopped`].
+    pub fn status(&self) -> Result<NodeStatus, RequestError> {
+        self.running()?.status()
+    }
+
+    /// Waits, without a timeout, until the leader's ID differs from `known`, and returns the leader.
+    /// `None` stands for no leader.
+    ///
+    /// This is no lock: two nodes can briefly both see themselves as the leader.
+    ///
+    /// # Errors
+    /// [`RequestError::Stopped`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn leader_changed(&self, known: Option<u64>) -> Result<Option<Leader>, RequestError> {
+        loop {
+            let changed = self.running()?.changed();
+            let leader = self.status()?.leader;
+            if leader.as_ref().map(|it| it.id) != known {
+                return Ok(leader);
+            }
+            changed.await;
+        }
+    }
+
+    /// Sets the voters, which must be members already, and removes all other voters from the cluster.
+    /// Call it on the leader, and then stop the removed nodes.
+    ///
+    /// # Errors
+    /// [`RequestError::Invalid`] if the change would leave no reachable majority. Repeat a change after
+    /// [`RequestError::Unknown`], because it may be half done.
+    ///
+    /// # Cancel safety
+    /// A change that has been proposed continues.
+    pub async fn change_membership(
+        &self,
+        voters: impl IntoIterator<Item = u64>,
+    ) -> Result<(), RequestError> {
+        let voters = voters.into_iter().collect();
+        self.change(Members::Change { voters }).await
+    }
+
+    /// Adds a member that receives the log but does not vote. It catches up in the background.
+    ///
+    /// # Errors
+    /// As [`RaftNode::change_membership`].
+    ///
+    /// # Cancel safety
+    /// As [`RaftNode::change_membership`].
+    pub async fn add_learner(&self, id: u64, address: &str) -> Result<(), RequestError> {
+        let addr = address.to_owned();
+        self.change(Members::AddLearner { id, addr }).await
+    }
+
+    /// Removes a member that does not vote.
+    ///
+    /// # Errors
+    /// As [`RaftNode::change_membership`].
+    ///
+    /// # Cancel safety
+    /// As [`RaftNode::change_membership`].
+    pub async fn remove_learner(&self, id: u64) -> Result<(), RequestError> {
+        self.change(Members::RemoveLearner { id }).await
+    }
+
+    /// Changes a member's address.
+    ///
+    /// # Errors
+    /// As [`RaftNode::change_membership`].
+    ///
+    /// # Cancel safety
+    /// As [`RaftNode::change_membership`].
+    pub async fn set_address(&self, id: u64, address: &str) -> Result<(), RequestError> {
+        let addr = address.to_owned();
+        self.change(Members::SetAddress { id, addr }).await
+    }
+
+    /// Waits until the node stops, and returns the cause.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn stopped(&self) -> NodeError {
+        if let Ok(stopped) = self.running().map(|it| it.stopped()) {
+            stopped.await;
+        }
+        let failure = self.running().ok().and_then(|it| it.failure());
+        failure.unwrap_or(NodeError::ShutDown)
+    }
+
+    /// Transfers leadership, stops the node and closes its files. It waits up to a minute for the disk,
+    /// and for the futures of pending requests to be polled or dropped.
+    ///
+    /// # Errors
+    /// The cause if the node has failed, or [`NodeError::ShutDown`] for a second call.
+    ///
+    /// # Cancel safety
+    /// The shutdown continues.
+    pub async fn shutdown(&self) -> Result<(), NodeError> {
+        let running = self.lock().take();
+        running.ok_or(NodeError::ShutDown)?.shutdown().await
+    }
+
+    fn new(running: Running) -> Self {
+        RaftNode {
+            running: Arc::new(Mutex::new(Some(Arc::new(running)))),
+            machine: PhantomData,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Arc<Running>>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn running(&self) -> Result<Arc<Running>, RequestError> {
+        let stopped = || RequestError::Stopped(NodeError::ShutDown.to_string());
+        self.lock().clone().ok_or_else(stopped)
+    }
+
+    async fn change(&self, change: Members) -> Result<(), RequestError> {
+        self.running()?.change_members(change).await
+    }
+
+    fn machine(state: &State) -> &S {
+        let machine: &dyn Any = &*state.machine;
+        machine
+            .downcast_ref()
+            .expect("the node was started with `S`")
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for RaftNode<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("RaftNode").field(&self.status()).finish()
+    }
+}
+
+/// Starts a node on this endpoint and with its log on this disk, for tests.
+///
+/// # Cancel safety
+/// As [`RaftNode::start`].
+pub async fn start_on<S: StateMachine>(
+    endpoint: Endpoint,
+    disk: impl redb::StorageBackend,
+    config: NodeConfig,
+) -> Result<RaftNode<S>, NodeError> {
+    let log = RedbLog::open_backend(
+        disk,
+        None,
+        &config.identity(S::NAME)?,
+        &LogConfig::default(),
+    );
+    let parts = Some((endpoint, log.map_err(NodeError::failed)?));
+    Running::start(config, MachineType::of::<S>(), parts)
+        .await
+        .map(RaftNode::new)
+}

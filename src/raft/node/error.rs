@@ -1,0 +1,97 @@
+//! The errors of a node and of its requests.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::local::{Leader, Unserved};
+use crate::refusal::Refusal;
+
+/// The reason why a request to a [`RaftNode`](super::RaftNode) failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RequestError {
+    /// Another node leads. The request was not applied.
+    #[error("this node is not the leader; node {} at {} is", .0.id, .0.address)]
+    NotLeader(Leader),
+    /// There is no leader or no majority, or the node is overloaded or no member. The request was
+    /// not applied, and may succeed later or at another node.
+    #[error("unavailable: {0}")]
+    Unavailable(String),
+    /// The request was applied once or not at all, and may still be applied.
+    #[error("the request may or may not have been applied: {0}")]
+    Unknown(String),
+    /// The request is invalid or exceeds a limit. It was not applied.
+    #[error("{0}")]
+    Invalid(String),
+    /// The command was applied, but postcard cannot carry its response.
+    #[error("the command was applied, but its response is unreadable: {0}")]
+    UnreadableResponse(String),
+    /// The node has failed or was shut down. The request was not applied.
+    #[error("the node has stopped: {0}")]
+    Stopped(String),
+}
+
+impl RequestError {
+    /// Returns false if the request was not and will not be applied, so that it is safe to repeat.
+    pub fn maybe_applied(&self) -> bool {
+        matches!(self, Self::Unknown(_) | Self::UnreadableResponse(_))
+    }
+
+    pub(super) fn of(unserved: Unserved) -> Self {
+        match unserved {
+            Unserved::NotLeader(Some(leader)) => Self::NotLeader(leader),
+            Unserved::NotLeader(None) => Self::Unavailable("no leader is known".into()),
+            Unserved::NoQuorum => {
+                Self::Unavailable("no leader with a majority is reachable".into())
+            }
+            Unserved::Failed(why) => Self::Unknown(why),
+            Unserved::Superseded(_) => Self::Unknown("this node is no longer the leader".into()),
+            Unserved::Invalid(why) => Self::Invalid(why),
+        }
+    }
+}
+
+/// The reason why a [`RaftNode`](super::RaftNode) did not start, or has stopped.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeError {
+    /// A setting, or the state machine's type, is invalid.
+    #[error("{0}")]
+    Config(String),
+    /// The directory is inaccessible, in use or corrupt, or belongs to another node, cluster, state
+    /// machine or release. Its data is left as it is.
+    #[error("cannot use {}: {why}", path.display())]
+    Directory {
+        /// The directory.
+        path: PathBuf,
+        /// Why it cannot be used.
+        why: String,
+    },
+    /// The node cannot listen at its address.
+    #[error("cannot listen: {0}")]
+    Listen(io::Error),
+    /// The node's data contradicts what the cluster has recorded for it. Replace the member.
+    #[error(transparent)]
+    Refused(Refusal),
+    /// The disk, the state machine or Raft has failed.
+    #[error("{0}")]
+    Failed(String),
+    /// The application has shut the node down.
+    #[error("it was shut down")]
+    ShutDown,
+}
+
+impl NodeError {
+    pub(super) fn config(why: impl ToString) -> Self {
+        NodeError::Config(why.to_string())
+    }
+
+    pub(super) fn failed(why: impl ToString) -> Self {
+        NodeError::Failed(why.to_string())
+    }
+
+    pub(super) fn directory(path: &Path, why: impl ToString) -> Self {
+        let (path, why) = (path.to_owned(), why.to_string());
+        NodeError::Directory { path, why }
+    }
+}

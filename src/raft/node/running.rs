@@ -1,0 +1,187 @@
+//! [`Running`]: starts and stops Raft and its tasks.
+//!
+//! The futures are boxed so that they are compiled in this crate, and not in each application.
+
+mod requests;
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aqueduct_net::tokio::Endpoint;
+use openraft::error::Fatal;
+use openraft::{BasicNode, Raft, SnapshotPolicy};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+pub use self::requests::NodeStatus;
+use super::config::NodeConfig;
+use super::directory;
+use super::error::NodeError;
+use super::state::MachineType;
+use super::store::{Store, Types};
+use crate::local::LocalNode;
+use crate::log::RedbLog;
+use crate::net::RaftNet;
+use crate::reads::ReadBatcher;
+use crate::server::RaftServer;
+
+/// The socket of a node that was just shut down closes a moment later, so binding is retried.
+const BIND_ATTEMPTS: u32 = 50;
+const BIND_INTERVAL: Duration = Duration::from_millis(20);
+/// How long connections may take to close before they are reset.
+const LINGER: Duration = Duration::from_millis(100);
+/// How long a shutdown waits for the disk, and for a snapshot that is being written.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// A node whose commands and responses are encoded. Dropping it stops Raft.
+pub(super) struct Running {
+    config: NodeConfig,
+    endpoint: Endpoint,
+    local: LocalNode<Types>,
+    store: Arc<Store>,
+    reads: ReadBatcher<Types>,
+    /// Has a permit for each byte of commands that may be uncommitted.
+    window: Arc<Semaphore>,
+    _server: RaftServer,
+    _tasks: JoinSet<()>,
+}
+
+impl Running {
+    /// Starts a node. Tests supply the endpoint and the log.
+    pub(super) fn start(
+        config: NodeConfig,
+        machine: MachineType,
+        parts: Option<(Endpoint, RedbLog<Types>)>,
+    ) -> Boxed<'static, Result<Self, NodeError>> {
+        Box::pin(async move {
+            config.check().map_err(NodeError::Config)?;
+            (machine.default)().encode().map_err(NodeError::config)?;
+            let (endpoint, log) = match parts {
+                Some((endpoint, log)) => (endpoint, Some(log)),
+                None => (bind(&config).await.map_err(NodeError::Listen)?, None),
+            };
+            let store = directory::open(&config, machine, log).await?;
+            Running::assemble(config, machine.name, endpoint, store).await
+        })
+    }
+
+    async fn assemble(
+        config: NodeConfig,
+        name: &str,
+        endpoint: Endpoint,
+        store: Arc<Store>,
+    ) -> Result<Self, NodeError> {
+        let (id, log) = (config.id, store.log.clone());
+        let mut settings = config.profile.config(name).map_err(NodeError::config)?;
+        // openraft adds a log index to this value, which must not overflow.
+        let every = config.snapshot_after.min(u64::MAX / 2);
+        settings.snapshot_policy = SnapshotPolicy::LogsSinceLast(every);
+        settings.max_in_snapshot_log_to_keep = u64::MAX;
+        let listener = endpoint.listen().map_err(NodeError::Listen)?;
+        let net = RaftNet::builder(endpoint.clone(), config.identity(name)?)
+            .node_keys(config.keys.clone())
+            .log(&log)
+            .profile(&config.profile);
+        let net = net.build().map_err(NodeError::config)?;
+        let raft = Raft::new(id, Arc::new(settings), net.clone(), log, store.clone());
+        let raft = raft.await.map_err(NodeError::failed)?;
+        // Raft publishes its stored membership before it handles the first request.
+        raft.is_initialized().await.map_err(NodeError::failed)?;
+        let (server, mut tasks) = (net.serve(listener, raft.clone()), JoinSet::new());
+        let reads = net.read_batcher(raft.clone());
+        let local = LocalNode::start(id, raft.clone(), net.clone(), &mut tasks);
+        let bytes = config.snapshot_after_bytes;
+        tasks.spawn(store.clone().purge(local.clone(), every, bytes));
+        if config.members.keys().next() == Some(&id) {
+            let members = config
+                .members
+                .iter()
+                .map(|(id, it)| (*id, BasicNode::new(it)));
+            let members = members.collect();
+            // This fails only if Raft stops, which `failure` reports.
+            tasks.spawn(async move { drop(net.initialize(&raft, members).await) });
+        }
+        let window = Arc::new(Semaphore::new(requests::WINDOW_BYTES));
+        Ok(Running {
+            config,
+            endpoint,
+            local,
+            store,
+            reads,
+            window,
+            _server: server,
+            _tasks: tasks,
+        })
+    }
+
+    /// Returns why the node has stopped by itself, if it has.
+    pub(super) fn failure(&self) -> Option<NodeError> {
+        let fatal = self.local.raft.metrics().borrow().running_state.clone();
+        let fatal = match fatal {
+            Ok(()) if self.local.has_stopped() => Some(Fatal::Panicked),
+            fatal => fatal.err().filter(|it| *it != Fatal::Stopped),
+        };
+        let refusal = self.local.net.refusal().map(NodeError::Refused);
+        refusal
+            .or(self.store.log.failure().map(NodeError::Failed))
+            .or(fatal.map(NodeError::failed))
+    }
+
+    /// Completes when Raft has stopped. The future does not keep the files open.
+    pub(super) fn stopped(&self) -> Boxed<'static, ()> {
+        let mut metrics = self.local.raft.server_metrics();
+        Box::pin(async move { drop(metrics.wait_for(|_| false).await) })
+    }
+
+    pub(super) fn shutdown(self: Arc<Self>) -> Boxed<'static, Result<(), NodeError>> {
+        let (endpoint, disk) = (self.endpoint.clone(), self.store.log.disk_failure());
+        let closing = async move {
+            self.local.net.hand_over(&self.local.raft).await;
+            self.local
+                .raft
+                .shutdown()
+                .await
+                .map_err(NodeError::failed)?;
+            let (failure, closed) = (self.failure(), self.store.log.closed());
+            drop(self);
+            closed.await;
+            endpoint.close(LINGER).await;
+            failure
+                .or(disk.get().map(NodeError::Failed))
+                .map_or(Ok(()), Err)
+        };
+        // The task finishes even if the caller is cancelled.
+        let closing = timeout(CLOSE_TIMEOUT, tokio::spawn(closing));
+        Box::pin(async {
+            let closed = closing
+                .await
+                .map_err(|_| NodeError::failed("the files are still open"))?;
+            closed.map_err(NodeError::failed)?
+        })
+    }
+}
+
+async fn bind(config: &NodeConfig) -> io::Result<Endpoint> {
+    let address = config
+        .listen
+        .as_ref()
+        .unwrap_or(&config.members[&config.id]);
+    let bind = || {
+        Endpoint::bind_with(
+            address,
+            Endpoint::builder().config(config.transport.clone()),
+        )
+    };
+    for _ in 1..BIND_ATTEMPTS {
+        match bind().await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => sleep(BIND_INTERVAL).await,
+            bound => return bound,
+        }
+    }
+    bind().await
+}

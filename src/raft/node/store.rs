@@ -1,0 +1,267 @@
+//! [`Store`]: openraft's state machine, with the state in memory and its snapshot on disk.
+//!
+//! The application's code runs on blocking threads, so that it cannot delay heartbeats.
+
+use std::fs::File;
+use std::io::{self, Read, Seek};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use openraft::storage::RaftStateMachine;
+use openraft::{
+    BasicNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, Snapshot, SnapshotMeta,
+    StorageError, StorageIOError, StoredMembership,
+};
+use portable_atomic::{AtomicU64, Ordering::Relaxed};
+use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard};
+
+use super::config::NodeConfig;
+use super::format::Format;
+use super::state::{Applied, Response, State};
+use crate::local::{BasicTypes, LocalNode};
+use crate::log::RedbLog;
+use crate::snapshots::{SnapshotDir, TempFile, Transfer};
+use crate::wire::META_BYTES_MAX;
+
+/// The directory of the snapshot files, within the node's.
+pub(super) const STATE: &str = "state";
+
+openraft::declare_raft_types!(pub(super) Types: D = Bytes, R = Response, SnapshotData = Transfer<State>);
+
+impl BasicTypes for Types {}
+
+type Outcome<T> = Result<T, StorageError<u64>>;
+
+pub(super) struct Store {
+    /// It is `None` once the state machine has failed, so that a half-applied command is never seen.
+    state: Mutex<Option<State>>,
+    files: Arc<SnapshotDir>,
+    format: Format,
+    snapshot_bytes: AtomicU64,
+    received_bytes_max: u64,
+    /// Its file lock keeps a restarted node out for as long as a thread may publish a snapshot.
+    pub(super) log: RedbLog<Types>,
+}
+
+impl Store {
+    /// Loads the current snapshot, if there is one. This blocks.
+    pub(super) fn open(
+        config: &NodeConfig,
+        format: Format,
+        log: RedbLog<Types>,
+    ) -> io::Result<Self> {
+        let files = SnapshotDir::open(&config.directory.join(STATE), log.disk_failure())?;
+        let bytes = files.current()?.map(|it| read(&it, u64::MAX)).transpose()?;
+        let state = match &bytes {
+            Some(bytes) => format.decode(bytes)?,
+            None => State {
+                applied: Applied::default(),
+                machine: (format.machine.default)(),
+            },
+        };
+        files.on_found(state.applied.index());
+        Ok(Store {
+            state: Mutex::new(Some(state)),
+            files: Arc::new(files),
+            format,
+            snapshot_bytes: AtomicU64::new(bytes.map_or(0, |it| it.len() as u64)),
+            received_bytes_max: config.snapshot_bytes_max,
+            log,
+        })
+    }
+
+    pub(super) async fn state(&self) -> io::Result<MappedMutexGuard<'_, State>> {
+        MutexGuard::try_map(self.state.lock().await, Option::as_mut).map_err(|_| has_failed())
+    }
+
+    /// Takes snapshots and purges the log until Raft stops.
+    pub(super) async fn purge(self: Arc<Self>, local: LocalNode<Types>, every: u64, bytes: u64) {
+        // The state's size is known only from its last snapshot.
+        let size = || self.snapshot_bytes.load(Relaxed);
+        local.purge(&self.log, [&size, &size], every, bytes).await;
+    }
+
+    /// Runs `work` on a blocking thread. An error or a panic stops Raft.
+    async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(Arc<Self>) -> io::Result<T> + Send + 'static,
+    ) -> Outcome<T> {
+        let store = Arc::clone(self);
+        let done = tokio::task::spawn_blocking(|| work(store)).await;
+        done.map_err(io::Error::other).flatten().map_err(fatal)
+    }
+
+    fn apply_all(&self, entries: Vec<Entry<Types>>) -> io::Result<Vec<Response>> {
+        let mut slot = self.state.blocking_lock();
+        let mut state = slot.take().ok_or_else(has_failed)?;
+        let responses = entries.into_iter().map(|entry| apply(&mut state, entry));
+        let responses = responses.collect::<io::Result<_>>()?;
+        *slot = Some(state);
+        Ok(responses)
+    }
+
+    fn copy(&self) -> io::Result<State> {
+        self.state.blocking_lock().clone().ok_or_else(has_failed)
+    }
+
+    fn build(&self, state: State) -> io::Result<Snapshot<Types>> {
+        let (applied, unfinished) = (state.applied.clone(), self.files.begin()?);
+        self.format
+            .write(state, &unfinished.file)
+            .map_err(|error| {
+                io::Error::other(format!(
+                    "cannot take a snapshot, but the log is intact: {error}"
+                ))
+            })?;
+        self.publish(&unfinished, &applied)?;
+        self.to_send(unfinished.file.try_clone()?, applied)
+    }
+
+    fn receive(&self, unfinished: &TempFile) -> io::Result<State> {
+        let (bytes, max) = (unfinished.file.metadata()?.len(), self.received_bytes_max);
+        if bytes > max {
+            let why = format!("it has {bytes} bytes, and `snapshot_bytes_max` is {max}");
+            return Err(io::Error::other(why));
+        }
+        let state = self.format.decode(&read(&unfinished.file, max)?)?;
+        self.publish(unfinished, &state.applied)?;
+        Ok(state)
+    }
+
+    fn publish(&self, unfinished: &TempFile, applied: &Applied) -> io::Result<()> {
+        self.snapshot_bytes
+            .store(unfinished.file.metadata()?.len(), Relaxed);
+        self.files.publish(unfinished, applied.index())
+    }
+
+    /// Returns the current snapshot. One that is lost or corrupt is built again.
+    fn current(&self) -> io::Result<Option<Snapshot<Types>>> {
+        if self.snapshot_bytes.load(Relaxed) == 0 {
+            return Ok(None);
+        }
+        if let Some(file) = self.files.current()?.filter(|_| !self.files.is_corrupt())
+            && let Ok((applied, _)) = self.format.split_head(&read(&file, META_BYTES_MAX as u64)?)
+        {
+            return self.to_send(file, applied).map(Some);
+        }
+        self.build(self.copy()?).map(Some)
+    }
+
+    fn to_send(&self, file: File, applied: Applied) -> io::Result<Snapshot<Types>> {
+        Ok(Snapshot {
+            meta: applied.into_meta(),
+            snapshot: Box::new(Transfer::to_send(file, Arc::clone(&self.files))?),
+        })
+    }
+}
+
+impl RaftStateMachine<Types> for Arc<Store> {
+    type SnapshotBuilder = Builder;
+
+    async fn applied_state(
+        &mut self,
+    ) -> Outcome<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
+        let applied = self.state().await.map_err(fatal)?.applied.clone();
+        Ok((applied.last, applied.members))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Outcome<Vec<Response>>
+    where
+        I: IntoIterator<Item = Entry<Types>> + Send,
+    {
+        let entries = Vec::from_iter(entries);
+        self.run(|store| store.apply_all(entries)).await
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Builder {
+        let state = self.run(|store| store.copy()).await;
+        Builder {
+            store: Arc::clone(self),
+            state: Mutex::new(Some(state)),
+        }
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Outcome<Box<Transfer<State>>> {
+        let begun = self.run(|store| {
+            Transfer::to_receive(Arc::clone(&store.files), move |unfinished| {
+                let received = store.receive(&unfinished);
+                received.inspect_err(|error| tracing::warn!(%error, "a snapshot was refused"))
+            })
+        });
+        begun.await.map(Box::new)
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        _: &SnapshotMeta<u64, BasicNode>,
+        snapshot: Box<Transfer<State>>,
+    ) -> Outcome<()> {
+        let state = snapshot.into_state().await.map_err(fatal)?;
+        let installed = self.run(|store| {
+            *store.state.blocking_lock() = Some(state);
+            Ok(())
+        });
+        installed.await
+    }
+
+    async fn get_current_snapshot(&mut self) -> Outcome<Option<Snapshot<Types>>> {
+        self.run(|store| store.current()).await
+    }
+}
+
+/// Builds one snapshot. The state is copied beforehand, because openraft requires that a snapshot
+/// include only entries whose application it has seen.
+pub(super) struct Builder {
+    store: Arc<Store>,
+    /// The mutex only makes the state `Sync`.
+    state: Mutex<Option<Outcome<State>>>,
+}
+
+impl RaftSnapshotBuilder<Types> for Builder {
+    async fn build_snapshot(&mut self) -> Outcome<Snapshot<Types>> {
+        let state = self
+            .state
+            .get_mut()
+            .take()
+            .expect("a builder is used once")?;
+        self.store.run(|store| store.build(state)).await
+    }
+}
+
+fn apply(state: &mut State, Entry { log_id, payload }: Entry<Types>) -> io::Result<Response> {
+    state.applied.last = Some(log_id);
+    match payload {
+        EntryPayload::Blank => {}
+        EntryPayload::Membership(members) => {
+            state.applied.members = StoredMembership::new(Some(log_id), members);
+        }
+        EntryPayload::Normal(command) => {
+            let index = log_id.index;
+            return state
+                .machine
+                .apply_encoded(index, &command)
+                .map_err(|error| {
+                    io::Error::other(format!(
+                        "this version of the program cannot decode command {index}: {error}"
+                    ))
+                });
+        }
+    }
+    Ok(Ok(Bytes::new()))
+}
+
+/// Reads up to `bytes_max` from the start of a file.
+fn read(mut file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    file.rewind()?;
+    file.take(bytes_max).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn has_failed() -> io::Error {
+    io::Error::other("the state machine has failed")
+}
+
+fn fatal(error: io::Error) -> StorageError<u64> {
+    StorageIOError::write_state_machine(openraft::AnyError::error(error)).into()
+}
