@@ -17,6 +17,7 @@ mod machine;
 mod network;
 mod node;
 mod protection;
+mod replicated;
 mod slow;
 mod snapshots;
 mod store;

@@ -97,6 +97,14 @@ const REFUSALS: [&str; 5] = [
 /// A certificate and its private key for each role.
 struct Keys([(CertificateDer<'static>, Vec<u8>); ROLES.len()]);
 
+/// Returns four certificates that trust each other, each with the configuration of its holder.
+pub(crate) fn certified() -> Vec<(PeerKey, Config)> {
+    let (keys, roles) = (Keys::new(), ROLES.into_iter().rev().take(4));
+    roles
+        .map(|role| (keys.of(role), keys.config(role)))
+        .collect()
+}
+
 impl Keys {
     fn new() -> Self {
         Keys(ROLES.map(|_| {
