@@ -79,7 +79,7 @@ pub struct Json;
 
 impl Postcard {
     /// Encodes a value, and checks that decoding gives the same value. The order within a collection
-    /// may differ, as that of a `HashMap` does.
+    /// may differ, as that of a `HashMap` does, and strings are compared by their length.
     ///
     /// ```
     /// # use aqueduct_rpc as aqueduct;

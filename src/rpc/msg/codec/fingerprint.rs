@@ -9,8 +9,10 @@ use serde::ser::{self, Serialize};
 
 use super::CodecError;
 
-/// A hash of all that a value serializes, apart from the order within sequences and maps. serde does
-/// not tell a set from a list. The hash detects mistakes, not attacks, and is never stored.
+/// A hash of what a value serializes. It detects mistakes, not attacks, and is never stored.
+///
+/// It ignores the order within maps and sequences, because serde does not tell a set from a list. Of
+/// a string it has only the length, because the string may be the JSON of a `HashMap`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fingerprint(u64);
 
@@ -109,8 +111,8 @@ impl ser::Serializer for Hasher {
         serialize_i128(value: i128) -> u64 = mix((value >> 64) as u64, value as u64);
         serialize_f32(value: f32) -> u64 = value.to_bits().into();
         serialize_f64(value: f64) -> u64 = value.to_bits();
-        serialize_str(value: &str) -> u64 = crc32fast::hash(value.as_bytes()).into();
-        serialize_bytes(value: &[u8]) -> u64 = crc32fast::hash(value).into();
+        serialize_str(value: &str) -> u64 = value.len() as u64;
+        serialize_bytes(value: &[u8]) -> u64 = value.len() as u64;
         serialize_none() -> u64 = 0;
         serialize_unit() -> u64 = 0;
         serialize_unit_struct(_: &str) -> u64 = 0;

@@ -80,3 +80,23 @@ fn unordered_collections_and_skipped_caches_are_accepted() {
     assert_eq!(bytes, Postcard.encode(&value).unwrap());
     assert_eq!(postcard::from_bytes::<Cached>(&bytes).unwrap().1, 0);
 }
+
+#[test]
+fn a_map_that_is_stored_as_json_text_is_accepted() {
+    #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+    #[serde(into = "String", from = "String")]
+    struct Text(HashMap<u8, u8>);
+    impl From<Text> for String {
+        fn from(text: Text) -> Self {
+            serde_json::to_string(&text.0).unwrap()
+        }
+    }
+    impl From<String> for Text {
+        fn from(json: String) -> Self {
+            Text(serde_json::from_str(&json).unwrap())
+        }
+    }
+    let value = Text((0..50).zip(1..).collect());
+    let bytes = Postcard.encode_checked(&value).unwrap();
+    assert_eq!(Postcard.decode(&bytes), Ok(value));
+}
