@@ -229,7 +229,10 @@ fn writes_to_a_hung_disk_time_out_and_are_limited_in_number() {
         cluster.launch_with(config).await;
         let node = cluster.node(cluster.leader().await);
         node.write(&SET).await.unwrap().unwrap();
-        let (before, stall) = (cluster.status(1).applied_index, cluster.stall(1));
+        // The membership and the leader's blank entry come first. The status lags behind the response.
+        let before = 2;
+        until(|| cluster.status(1).applied_index == before).await;
+        let stall = cluster.stall(1);
         let writes =
             std::iter::repeat_n(node.clone(), 1_100).map(|it| async move { it.write(&SET).await });
         let results = tokio::task::JoinSet::from_iter(writes).join_all().await;
