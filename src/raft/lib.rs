@@ -1,5 +1,7 @@
-//! A log store and a network for [openraft](https://docs.rs/openraft/0.9) 0.9. You supply the state
-//! machine.
+//! Raft, built on [openraft](https://docs.rs/openraft/0.9) 0.9.
+//!
+//! [`RaftNode`] replicates a [`StateMachine`] of yours. Its parts also serve a program that uses
+//! openraft directly:
 //!
 //! * [`RedbLog`] stores the log and vote, with checksums.
 //! * [`RaftNet`] calls other nodes, and [`RaftService`] and [`RaftServer`] respond.
@@ -27,16 +29,22 @@ mod guard;
 mod history;
 mod identify;
 mod identity;
+#[doc(hidden)]
+pub mod internal;
 mod keys;
 mod latency;
 mod ledger;
+mod local;
 mod log;
+mod machine;
 mod net;
+mod node;
 mod profile;
 mod reads;
 mod refusal;
 mod server;
 mod settings;
+mod snapshots;
 mod wire;
 
 #[cfg(fuzzing)]
@@ -56,8 +64,11 @@ pub use elections::quiet_for;
 pub use elections::{PreVoteTransport, elections, would_vote};
 pub use guard::QuorumGuard;
 pub use identity::PeerIdentity;
+pub use local::Leader;
 pub use log::{CorruptionLocation, LogConfig, OpenError, RedbLog};
+pub use machine::StateMachine;
 pub use net::{ClassHealth, NodeAddr, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
+pub use node::{NodeConfig, NodeError, NodeStatus, RaftNode, RequestError};
 pub use profile::RaftProfile;
 pub use reads::{ReadBatcher, ReadError};
 pub use refusal::{Refusal, RefusalCause};

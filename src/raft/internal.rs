@@ -1,0 +1,15 @@
+//! Items for the other crates of this project. They are not part of the public API.
+
+use openraft::RaftTypeConfig;
+
+use crate::RedbLog;
+pub use crate::local::{BasicTypes, Leadership, LocalNode, Members, Term, Unserved};
+pub use crate::node::{recode_snapshot, start_on};
+pub use crate::snapshots::{CURRENT, SnapshotDir, TempFile, Transfer, is_intact};
+
+/// Stops a log from decoding each entry before it stores it. This is for entries that contain no type
+/// of the application.
+pub fn trust_entries<C: RaftTypeConfig>(mut log: RedbLog<C>) -> RedbLog<C> {
+    log.checks_entries = false;
+    log
+}
