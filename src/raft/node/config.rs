@@ -42,6 +42,8 @@ pub struct NodeConfig {
     pub snapshot_after_bytes: u64,
     /// The largest snapshot that this node loads from another. The default is 2 GiB.
     pub snapshot_bytes_max: u64,
+    /// An ID that was given twice. Ignoring that would create a smaller cluster than was meant.
+    repeated_id: Option<u64>,
 }
 
 impl NodeConfig {
@@ -51,10 +53,15 @@ impl NodeConfig {
         members: impl IntoIterator<Item = (u64, impl ToString)>,
         directory: impl Into<PathBuf>,
     ) -> Self {
-        let members = members.into_iter().map(|(id, it)| (id, it.to_string()));
+        let (mut addresses, mut repeated_id) = (BTreeMap::new(), None);
+        for (id, address) in members {
+            if addresses.insert(id, address.to_string()).is_some() {
+                repeated_id = Some(id);
+            }
+        }
         NodeConfig {
             id,
-            members: members.collect(),
+            members: addresses,
             directory: directory.into(),
             listen: None,
             transport: Config::new(),
@@ -65,11 +72,14 @@ impl NodeConfig {
             snapshot_after: 10_000,
             snapshot_after_bytes: 16 << 20,
             snapshot_bytes_max: 2 << 30,
+            repeated_id,
         }
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        if !self.members.contains_key(&self.id) {
+        if let Some(id) = self.repeated_id {
+            return Err(format!("two members have the ID {id}"));
+        } else if !self.members.contains_key(&self.id) {
             return Err(format!("node {} is not among the members", self.id));
         } else if self.members.len() > MEMBERS_MAX {
             return Err(format!("a cluster has at most {MEMBERS_MAX} members"));

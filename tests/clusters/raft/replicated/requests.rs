@@ -169,6 +169,10 @@ fn invalid_settings_are_refused_before_a_directory_is_created() {
             (with(|it| it.id = 2), "not among the members"),
             (with(|it| it.snapshot_after = 0), "zero"),
             (
+                NodeConfig::new(1, [(1, "127.0.0.2:0"), (1, "127.0.0.1:0")], &directory),
+                "two members have the ID 1",
+            ),
+            (
                 with(|it| it.members.extend([(2, "127.0.0.1".into())])),
                 "`host:port`",
             ),
