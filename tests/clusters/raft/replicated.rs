@@ -251,3 +251,28 @@ fn writes_to_a_hung_disk_time_out_and_are_limited_in_number() {
         }
     });
 }
+
+#[test]
+fn node_at_another_address_says_where_the_cluster_expects_it() {
+    run(async {
+        let mut cluster = Cluster::new(Trust::Plaintext);
+        for id in 1..=3 {
+            cluster.launch(id).await;
+        }
+        cluster.heal();
+        let id = cluster.leader().await % 3 + 1;
+        until(|| cluster.status(id).applied_index > 0).await;
+        cluster.lose_power(&[1, 2, 3], ()).await;
+        let mut config = cluster.config(id);
+        let known = config.members.insert(id, "127.0.0.1:0".into()).unwrap();
+        cluster.launch_with(config).await;
+        until(|| {
+            cluster
+                .status(id)
+                .problems
+                .get(&id)
+                .is_some_and(|it| it.contains(&known))
+        })
+        .await;
+    });
+}

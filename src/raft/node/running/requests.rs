@@ -36,6 +36,7 @@ pub struct NodeStatus {
     /// The index of the last entry that a snapshot has replaced in the log, or 0.
     pub purged_index: u64,
     /// Why this node's last attempt to reach a member failed. It is empty while another node leads.
+    /// A node without a leader also reports if its own address is not the one that the cluster knows.
     pub problems: BTreeMap<u64, String>,
 }
 
@@ -178,6 +179,15 @@ impl Running {
                 .filter(|_| data.last_log.is_none()),
         );
         let problem = |id: &u64| Some((*id, local.net.peer_health(id)?.problem?));
+        let known_at = members.get_node(&local.id).map(|it| &it.addr);
+        let misplaced = known_at
+            .filter(|it| leader.is_none() && **it != self.config.members[&local.id])
+            .map(|it| {
+                (
+                    local.id,
+                    format!("the cluster knows this node at {it}; see `set_address`"),
+                )
+            });
         Ok(NodeStatus {
             leader,
             members: members
@@ -187,7 +197,11 @@ impl Running {
             voters: members.voter_ids().collect(),
             applied_index: data.last_applied.map_or(0, |id| id.index),
             purged_index: data.purged.map_or(0, |id| id.index),
-            problems: peers.filter(|_| is_calling).filter_map(problem).collect(),
+            problems: peers
+                .filter(|_| is_calling)
+                .filter_map(problem)
+                .chain(misplaced)
+                .collect(),
         })
     }
 }
