@@ -35,7 +35,7 @@ impl fmt::Display for RefusalCause {
             Self::Stale => "its data directory is an older copy, or has lost acknowledged data",
             Self::Foreign => "its data directory belongs to another founding of the cluster",
             Self::Refounded => {
-                "its cluster was created while a member with older data was unreachable"
+                "its cluster was created while a member with the original cluster's data was unreachable"
             }
             Self::Superseded => "its cluster was replaced by a restore or recovery",
             Self::OriginalIsRunning => {

@@ -142,7 +142,7 @@ impl<C: BasicTypes> LocalNode<C> {
                 |voter| voter != self.id && (voter == id || !self.is_reachable(voter));
             if let Some(unavailable) = still_missing(voters, is_unavailable, timeout).await {
                 return Err(Unserved::Invalid(format!(
-                    "without {unavailable:?}, voters {voters:?} have no majority; restart the nodes with their new addresses instead"
+                    "without {unavailable:?}, voters {voters:?} have no majority; bring the others back or add a voter, and try again (a store can also restart with `--readdress`)"
                 )));
             }
         }

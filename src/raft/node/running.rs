@@ -177,11 +177,12 @@ async fn bind(config: &NodeConfig) -> io::Result<Endpoint> {
             Endpoint::builder().config(config.transport.clone()),
         )
     };
+    let with_address = |it: io::Error| io::Error::new(it.kind(), format!("{address}: {it}"));
     for _ in 1..BIND_ATTEMPTS {
         match bind().await {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => sleep(BIND_INTERVAL).await,
-            bound => return bound,
+            bound => return bound.map_err(with_address),
         }
     }
-    bind().await
+    bind().await.map_err(with_address)
 }

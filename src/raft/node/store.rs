@@ -88,7 +88,9 @@ impl Store {
     ) -> Outcome<T> {
         let store = Arc::clone(self);
         let done = tokio::task::spawn_blocking(|| work(store)).await;
-        done.map_err(io::Error::other).flatten().map_err(fatal)
+        let failed =
+            |it| io::Error::other(format!("the state machine's code did not return: {it}"));
+        done.map_err(failed).flatten().map_err(fatal)
     }
 
     fn apply_all(&self, entries: Vec<Entry<Types>>) -> io::Result<Vec<Response>> {
