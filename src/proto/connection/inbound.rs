@@ -42,14 +42,14 @@ const NUMBER_MAX: u64 = 1 << 62;
 /// The packet is invalid or cannot be buffered. It is dropped, and not acknowledged.
 struct Rejected;
 
-/// The result of accepting the body of a numbered packet.
+/// When the accepted body of a numbered packet needs its ACK.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Accepted {
-    AckNow,
+enum AckDue {
+    Now,
     /// The usual ACK delay applies.
-    AckSoon,
+    Soon,
     /// The sender does not wait for the ACK.
-    AckLate,
+    Late,
 }
 
 impl Connection {
@@ -199,7 +199,7 @@ impl Connection {
         len: usize,
     ) -> Result<(), Rejected> {
         self.process_ack(now, packet)?;
-        let accepted = self.process_body(now, meta, packet)?;
+        let due = self.process_body(now, meta, packet)?;
         let is_requested = packet.flags.imm || packet.options.cookie.is_some();
         let received = ReceivedPackets {
             number,
@@ -207,8 +207,8 @@ impl Connection {
             size: len,
             is_data: matches!(packet.body, Body::Data(_)),
             is_pushed: packet.flags.push,
-            ack_immediately: is_requested || accepted == Accepted::AckNow,
-            may_wait: accepted == Accepted::AckLate,
+            ack_immediately: is_requested || due == AckDue::Now,
+            may_wait: due == AckDue::Late,
             ecn: meta.ecn,
         };
         let srtt = self.recovery.rtt().smoothed_nanos();
@@ -238,21 +238,21 @@ impl Connection {
         now: Time,
         meta: &Meta,
         packet: &Packet<'_>,
-    ) -> Result<Accepted, Rejected> {
+    ) -> Result<AckDue, Rejected> {
         match &packet.body {
             Body::Data(data) => self.process_data(data, packet.flags.fin),
-            Body::Probe(_) => Ok(Accepted::AckNow),
+            Body::Probe(_) => Ok(AckDue::Now),
             Body::Path(message) => {
                 let via = self.arrival;
                 self.with_reach(now, |reach, cx| {
                     reach.on_path_message(via, meta, *message, cx)
                 });
-                Ok(Accepted::AckNow)
+                Ok(AckDue::Now)
             }
             Body::Dgram { id, payload } if self.fec.codes.is_some() && Repair::is_marked(*id) => {
                 self.process_repair(now, *id, payload)
             }
-            Body::Dgram { payload, .. } if self.process_datagram(payload) => Ok(Accepted::AckSoon),
+            Body::Dgram { payload, .. } if self.process_datagram(payload) => Ok(AckDue::Soon),
             // The datagram exceeds the DGRAM_MAX that this side announced.
             _ => Err(Rejected),
         }
@@ -432,7 +432,7 @@ impl Connection {
     // --- stream data ---
 
     #[inline(always)]
-    fn process_data(&mut self, data: &Data<'_>, fin: bool) -> Result<Accepted, Rejected> {
+    fn process_data(&mut self, data: &Data<'_>, fin: bool) -> Result<AckDue, Rejected> {
         let (receiver, reserve) = self.receiving();
         let received = receiver.on_data(data, fin, reserve);
         let received = received.map_err(|refusal| {
@@ -462,11 +462,7 @@ impl Connection {
         // A steady sender requests enough ACKs to follow the gaps in between.
         let is_urgent = received.is_urgent
             || (received.is_among_gaps && (!self.acks.is_steady() || self.acks.next_proves_loss()));
-        Ok(if is_urgent {
-            Accepted::AckNow
-        } else {
-            Accepted::AckSoon
-        })
+        Ok(if is_urgent { AckDue::Now } else { AckDue::Soon })
     }
 
     /// Returns the receiver, and the function with which it reserves memory.

@@ -1,6 +1,6 @@
 //! Recovers lost stream data from repair packets.
 
-use super::{Accepted, Rejected};
+use super::{AckDue, Rejected};
 use crate::connection::Connection;
 use crate::fec::{Codes, Incoming, Repair, SlidingRepair};
 use crate::time::Time;
@@ -13,7 +13,7 @@ impl Connection {
         now: Time,
         id: u64,
         payload: &[u8],
-    ) -> Result<Accepted, Rejected> {
+    ) -> Result<AckDue, Rejected> {
         let repair = match Repair::parse(id, payload) {
             Some(repair) => Incoming::Block(repair),
             None => Incoming::Sliding(SlidingRepair::parse(id, payload).ok_or(Rejected)?),
@@ -37,8 +37,8 @@ impl Connection {
             Some(_) | None => {}
         }
         Ok(match self.fec.codes {
-            Some(Codes::Sliding) => Accepted::AckLate,
-            Some(Codes::Block) | None => Accepted::AckSoon,
+            Some(Codes::Sliding) => AckDue::Late,
+            Some(Codes::Block) | None => AckDue::Soon,
         })
     }
 
@@ -47,7 +47,7 @@ impl Connection {
         now: Time,
         offset: Offset,
         payload: &[u8],
-    ) -> Result<Accepted, Rejected> {
+    ) -> Result<AckDue, Rejected> {
         let data = Data {
             offset,
             payload,
@@ -62,6 +62,6 @@ impl Connection {
         self.recovery
             .log()
             .record(now, || Event::Recovered(offset..end));
-        Ok(Accepted::AckNow)
+        Ok(AckDue::Now)
     }
 }
