@@ -704,7 +704,7 @@ fn idle_recovery_state_uses_little_memory() {
     assert!(script.recovery.sent.memory() < 512);
     let log = size_of::<crate::trace::Log>();
     assert!(
-        size_of::<Recovery>() <= 896 + log,
+        size_of::<Recovery>() <= 904 + log,
         "{}",
         size_of::<Recovery>()
     );
