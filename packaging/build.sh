@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the command as a static x86-64 Linux program, and packs it as a tarball and a Debian package.
-# It needs an x86-64 host with dpkg-deb, musl-gcc and Rust's target x86_64-unknown-linux-musl.
+# It needs an x86-64 host with dpkg-deb, Debian's musl-tools and Rust's target
+# x86_64-unknown-linux-musl.
 #
 # Usage: packaging/build.sh OUTPUT_DIRECTORY [--features stores]
 set -euo pipefail
@@ -31,13 +32,7 @@ completions zsh zsh/vendor-completions/_aqueduct
 documents=$usr/share/doc/aqueduct
 install -Dm 644 -t "$documents" docs/CLI.md docs/SSH.md docs/UPGRADING.md
 cat LICENSE-MIT LICENSE-APACHE >"$documents/copyright"
-cargo tree --locked -p aqueduct-cli --no-default-features --target $target "${@:2}" \
-    --edges normal,no-proc-macro --prefix none --no-dedupe --format '{p} {l}' | grep -v '^aqueduct' | sort -u |
-    while read -r crate release license; do
-        printf '\n==== %s %s: %s\n\n' "$crate" "$release" "$license"
-        find "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$crate-${release#v}" -maxdepth 1 -type f \
-            \( -iname 'licen[cs]e*' -o -iname 'copying*' -o -iname 'notice*' \) -exec cat {} +
-    done | gzip -9n >"$documents/dependencies.gz"
+packaging/licenses.sh "$documents" --no-default-features --target $target "${@:2}"
 
 cat >"$root/DEBIAN/control" <<END
 Package: aqueduct

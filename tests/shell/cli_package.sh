@@ -11,6 +11,12 @@ mkdir "$work/empty"
 tar -C "$work/empty" --strip-components 1 -xf "$1"/aqueduct-*.tar.gz
 chroot "$work/empty" /bin/aqueduct --version
 
+documents=$work/empty/share/doc/aqueduct
+licenses=$(zcat "$documents"/{dependencies,rust-library.html}.gz)
+for notice in 'Rich Felker' 'Rust Standard Library' 'Hao Hou' '---- src/spin/LICENSE' '---- third_party/fiat/LICENSE'; do
+    [[ $licenses = *"$notice"* ]] || { echo "error: the licenses lack '$notice'" >&2 && exit 1; }
+done
+
 unshare --mount mmdebstrap --quiet --variant essential --include openssh-server,iproute2,man-db,mount bookworm "$work/debian"
 cp "$1"/aqueduct_*.deb "$work/debian/aqueduct.deb"
 cat >"$work/debian/test.sh" <<'END'
