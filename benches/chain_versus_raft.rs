@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use aqueduct::tokio::Endpoint;
 use aqueduct_benchkit::now;
-use aqueduct_benchkit::statistics::{
-    Samples, micros, nanos, per_second, percentile, print_table, ratios,
-};
+use aqueduct_benchkit::records::{Output, Records};
+use aqueduct_benchkit::statistics::{nanos, percentile};
+use aqueduct_benchkit::summary::summary;
 use aqueduct_chain::{ChainClient, ChainNode, ReadFrom, Store};
 use aqueduct_kv::{Consistency, KvClient, KvNode};
 use aqueduct_testkit::relay::{Cuts, Impairments, Relay};
@@ -29,10 +29,12 @@ const CHAIN: &str = "bench";
 struct Arguments {
     /// Runs of each kind
     #[arg(long, default_value_t = 5)]
-    rounds: usize,
+    rounds: u64,
     /// Milliseconds per run
     #[arg(long, default_value_t = 2_000)]
     time_ms: u64,
+    #[command(flatten)]
+    output: Output,
     /// Passed by `cargo bench`
     #[arg(long, hide = true)]
     bench: bool,
@@ -71,6 +73,7 @@ struct Cluster {
 #[tokio::main]
 async fn main() -> Outcome<()> {
     let arguments = Arguments::parse();
+    let mut records = arguments.output.create()?;
     const RAFT: (&str, System) = ("Raft", System::Raft);
     const TAIL: (&str, System) = ("chain", System::Chain(ReadFrom::Tail));
     const ANY: (&str, System) = ("chain, any replica", System::Chain(ReadFrom::Any));
@@ -111,27 +114,28 @@ async fn main() -> Outcome<()> {
             ..writes("1 kB reads, 20 Mbit/s each", 64)
         },
     ] {
-        compare(&workload, &arguments).await?;
+        compare(&workload, &arguments, &mut records).await?;
     }
+    println!("{}", summary(&records));
     Ok(())
 }
 
-async fn compare(workload: &Workload, arguments: &Arguments) -> Outcome<()> {
+async fn compare(workload: &Workload, arguments: &Arguments, records: &mut Records) -> Outcome<()> {
     let directory = tempfile::tempdir()?;
     let cluster = Cluster::start(workload.link, directory.path()).await?;
     let value = Bytes::from(vec![b'x'; workload.value_bytes]);
-    let mut results = Vec::new();
+    let mut systems = Vec::new();
     for (name, system) in workload.systems {
         let mut clients = Vec::new();
         for _ in 0..workload.clients {
             clients.push(cluster.connect(*system).await?);
         }
         clients[0].put("read".into(), value.clone()).await?;
-        results.push((name, clients, Vec::new(), Vec::new()));
+        systems.push((name, clients));
     }
     let time = Duration::from_millis(arguments.time_ms);
-    for _ in 0..arguments.rounds {
-        for (_, clients, rates, medians) in &mut results {
+    for round in 1..=arguments.rounds {
+        for (name, clients) in &systems {
             let (begin, mut tasks) = (now(), JoinSet::new());
             for (number, client) in clients.iter().enumerate() {
                 tasks.spawn(
@@ -146,29 +150,13 @@ async fn compare(workload: &Workload, arguments: &Arguments) -> Outcome<()> {
                 .into_iter()
                 .collect::<Outcome<Vec<_>>>()?
                 .concat();
-            rates.push(per_second(times.len() as u64, begin.elapsed()));
+            let rate = times.len() as f64 / begin.elapsed().as_secs_f64();
             times.sort_unstable();
-            medians.push(percentile(&times, 50));
+            let median = percentile(&times, 50) as f64 / 1e3;
+            let metrics = [("Requests/s", rate), ("Median, µs", median)];
+            records.add(workload.title, name, round, metrics)?;
         }
     }
-    let (_, _, first_rates, first_medians) = &results[0];
-    let rows = results.iter().map(|(name, _, rates, medians)| {
-        vec![
-            (**name).to_owned(),
-            Samples::from(&rates[..]).show(|rate| rate.to_string()),
-            Samples::from(&medians[..]).show(micros),
-            ratios(rates, first_rates),
-            ratios(medians, first_medians),
-        ]
-    });
-    let head = [
-        workload.title,
-        "per second",
-        "p50, us",
-        "rate ratio",
-        "p50 ratio",
-    ];
-    print_table(&head, &Vec::from_iter(rows));
     cluster.stop().await
 }
 

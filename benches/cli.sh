@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Compares the `aqueduct` command with kcptun, kernel TCP and rsync on 100 Mbit/s and 40 ms.
 # Usage: benches/cli.sh AQUEDUCT LINKEM [SEEDS]
+source "$(dirname "$0")/record.sh"
 source "$(dirname "$0")/../tests/shell/cli_link.sh"
 path='--rate 100mbit --delay 20ms'
 export kcptun='--mode fast --datashard 0 --parityshard 0 --mtu 1450 --sndwnd 1024 --rcvwnd 2048 --nocomp --quiet'
@@ -34,12 +35,12 @@ for seed in $(seq "${3:-3}"); do
     for loss in 1% 5%; do
         for client in tunnel kcp cubic; do
             rate=$(over "$path --loss $loss --seed $seed" servers $client)
-            echo "seed $seed, $loss loss, $client: $rate Mbit/s"
+            record "$loss loss" $client Mbit/s "$rate"
         done
     done
     for client in send over_ssh; do
         elapsed=$(over "$path" servers $client)
-        echo "seed $seed, 10,000 files, $client: $elapsed s"
+        record '10,000 files' $client s "$elapsed"
     done
 done
 
@@ -60,9 +61,10 @@ for stream in streams:
 assert all(stream.recv(7) == b"+PONG\r\n" for stream in streams)
 time.sleep(5)
 for side, pid in zip(["client", "server"], sys.argv[1:]):
-    print("1,000 idle connections,", side, *next(it for it in open(f"/proc/{pid}/status") if "VmRSS" in it).split())
-' $! "$(<server.pid)"
+    print(side, next(int(it.split()[1]) for it in open(f"/proc/{pid}/status") if "VmRSS" in it) / 1024)
+' $! "$(<server.pid)" >memory
+    while read -r side size; do record '1,000 idle connections' "$side" MiB "$size"; done <memory
 }
-for _ in $(seq "${3:-3}"); do
+for seed in $(seq "${3:-3}"); do
     over "$path" idle_server idle_clients
 done

@@ -14,7 +14,9 @@ use aqueduct::tokio::{Endpoint, Stream};
 use aqueduct_benchkit::now;
 use aqueduct_benchkit::peer::{Peer, announce};
 use aqueduct_benchkit::placement::Placement;
-use aqueduct_benchkit::statistics::{Samples, per_second, percentile, print_table};
+use aqueduct_benchkit::records::Output;
+use aqueduct_benchkit::statistics::{per_second, percentile};
+use aqueduct_benchkit::summary::summary;
 use clap::{Parser, ValueEnum};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -29,12 +31,19 @@ const USUAL_BUFFER: usize = 212_992;
 const LARGE_BUFFER: usize = 4 << 20;
 /// The connections, and the percentage of each period for which the server runs.
 const LOADS: [(u32, u32); 4] = [(250, 10), (500, 10), (2_000, 10), (2_000, 100)];
+const SERVERS: [(&str, Server); 3] = [
+    ("Usual buffer", Server::Usual),
+    ("4 MiB", Server::Large),
+    ("TCP", Server::Tcp),
+];
 
 #[derive(Parser)]
 struct Arguments {
     /// The number of interleaved rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
+    #[command(flatten)]
+    output: Output,
     #[arg(long, hide = true, ignore_case = true)]
     peer: Option<Server>,
     /// Passed by `cargo bench`
@@ -63,26 +72,24 @@ fn main() -> io::Result<()> {
         return Err(io::Error::other("net.core.rmem_max is below 4 MiB"));
     }
     Placement::Two.enter()?;
-    let mut rows = Vec::new();
+    let mut records = arguments.output.create()?;
     for (connections, percent) in LOADS {
-        let [mut slowest, mut rates] = <[[Samples; 3]; 2]>::default();
-        for _ in 0..arguments.rounds {
-            for (column, server) in Server::value_variants().iter().enumerate() {
-                let calls = runtime.block_on(measure(*server, connections, percent))?;
-                let mut times =
-                    Vec::from_iter(calls.iter().map(|it| it.slowest.as_millis() as u64));
+        let case = format!("{connections} connections, {percent}% of a CPU");
+        for round in 1..=arguments.rounds {
+            for (name, server) in SERVERS {
+                let calls = runtime.block_on(measure(server, connections, percent))?;
+                let mut times = Vec::from_iter(calls.iter().map(|it| it.slowest.as_millis()));
                 times.sort_unstable();
-                slowest[column].add(percentile(&times, 99));
-                rates[column].add(per_second(calls.iter().map(|it| it.count).sum(), RUN));
+                let rate = per_second(calls.iter().map(|it| it.count).sum(), RUN);
+                let metrics = [
+                    ("Slowest request, ms", percentile(&times, 99) as f64),
+                    ("Requests/s", rate as f64),
+                ];
+                records.add(&case, name, round.into(), metrics)?;
             }
         }
-        let label = format!("{connections} connections, {percent}% of a CPU; slowest request, ms");
-        for (label, samples) in [(label, slowest), ("Its requests/s".to_owned(), rates)] {
-            let cells = samples.map(|it| it.show(|value| value.to_string()));
-            rows.push([label].into_iter().chain(cells).collect());
-        }
     }
-    print_table(&["", "Usual buffer", "4 MiB", "TCP"], &rows);
+    println!("{}", summary(&records));
     Ok(())
 }
 

@@ -161,4 +161,4 @@ threading.excepthook = fail
 if sys.argv[1] == "serve":
     serve()
 else:
-    print(f"{sys.argv[1]}, {sys.argv[2]}: {SCENES[sys.argv[1]](sys.argv[2]):.3f}")
+    print(f"{SCENES[sys.argv[1]](sys.argv[2]):.3f}")

@@ -3,6 +3,7 @@
 # the same time, each on its own copy of the link. shared.py has the traffic of each scene.
 # Usage: benches/shared.sh AQUEDUCT LINKEM [SEEDS [SCENE...]]
 export traffic=$(realpath "$(dirname "$0")/shared.py")
+source "$(dirname "$0")/record.sh"
 source "$(dirname "$0")/../tests/shell/cli_link.sh"
 
 declare -A links=(
@@ -25,7 +26,8 @@ servers() {
 clients() {
     until [ -s server.pid ] && [ -d "/proc/$(<server.pid)" ]; do sleep 0.05; done
     [ "$2" != tunnel ] || tunnel_client 7000
-    python3 "$traffic" "$1" "$2"
+    value=$(python3 "$traffic" "$1" "$2")
+    record "$1" "$2" figure "$value"
 }
 measure() {
     mkdir -p "$2"

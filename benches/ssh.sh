@@ -3,6 +3,7 @@
 # times include the logins. With `echo`, it instead compares logins and keystrokes with ssh and mosh,
 # on 10 Mbit/s, 100 ms and 5% loss. Usage: benches/ssh.sh AQUEDUCT LINKEM [SEEDS [echo]]
 export typist=$(realpath "$(dirname "$0")/ssh_echo.py")
+source "$(dirname "$0")/record.sh"
 source "$(dirname "$0")/../tests/shell/cli_link.sh"
 
 use_cubic() { ip route change $(ip route show 10.88.0.0/24) congctl cubic; }
@@ -15,7 +16,7 @@ copy() {
         from=$PWD/$3 to=$PWD/copy start=$(date +%s%N)
         [ $direction = up ] && to=$server:$to || from=$server:$from
         rsync -e "$2 -F ssh_config" "$from" "$to"
-        echo "rsync $direction, $1: $(jq -n "$(wc -c <"$3") * 8e4 / $(($(date +%s%N) - start)) | round / 10") Mbit/s"
+        record "rsync ${direction}load" "$1" Mbit/s "$(jq -n "$(wc -c <"$3") * 8e4 / $(($(date +%s%N) - start)) | round / 10")"
         cmp "$3" copy
         rm copy
     done
@@ -26,19 +27,17 @@ clients() {
     copy ssh ssh small
 }
 
+version() { "$@" 2>&1 | grep -oE '[0-9]+[.][0-9]+' | sed -n 1p; }
 typists() {
     use_cubic
     LC_ALL=C.UTF-8 TERM=xterm python3 "$typist" measure \
         "aqueduct=$aqueduct ssh --no-fallback --remote-path $aqueduct -tF ssh_config $server sh $PWD/prompt" \
-        "ssh=ssh -tF ssh_config $server sh $PWD/prompt" \
-        "mosh=mosh --predict=never --ssh='ssh -F ssh_config' $server sh $PWD/prompt"
+        "OpenSSH $(version ssh -V) with CUBIC=ssh -tF ssh_config $server sh $PWD/prompt" \
+        "mosh $(version mosh --version) without prediction=mosh --predict=never --ssh='ssh -F ssh_config' $server sh $PWD/prompt"
 }
 
 if [ "${4:-}" = echo ]; then
     echo 'echo ready; cat >/dev/null' >prompt
-    version() { "$@" 2>&1 | grep -oE '[0-9]+[.][0-9]+' | sed -n 1p; }
-    echo "version, ssh: $(version ssh -V)"
-    echo "version, mosh: $(version mosh --version)"
     for seed in $(seq "$3"); do
         over "--rate 10mbit --delay 50ms --loss 5% --no-hot --seed $seed" sshd typists
     done | python3 "$typist" report

@@ -1,7 +1,7 @@
 """Measures logins and the echo of keystrokes. `benches/ssh.sh` runs it.
 
 Usage: ssh_echo.py measure NAME=COMMAND...   prints the samples, in ms
-       ssh_echo.py report                    summarizes them
+       ssh_echo.py report                    turns those of all runs into records
 """
 import json
 import os
@@ -61,20 +61,29 @@ def measure(*tools):
         if name in sessions:
             sessions[name].close()
         sessions[name] = Session(commands[name])
-        print(json.dumps([f"first prompt, {name}", [sessions[name].login]]), flush=True)
+        print(json.dumps(["first prompt", name, [sessions[name].login]]), flush=True)
     for name, times in zip(sessions, ThreadPoolExecutor().map(Session.echoes, sessions.values())):
-        print(json.dumps([f"echo, {name}", times]))
+        print(json.dumps(["echo", name, times]))
         sessions[name].close()
 
 
+def record(*fields):
+    print(json.dumps(dict(zip(["case", "subject", "metric", "round", "value"], fields))))
+
+
 def report():
+    """Each login is a round. The echoes of all runs form one round, because a p99 needs many."""
     samples = {}
-    for name, times in map(json.loads, sys.stdin):
-        samples.setdefault(name, []).extend(times)
-    for name, times in samples.items():
-        cuts = statistics.quantiles(times, n=100, method="inclusive")
-        print(f"{name}: median {cuts[49]:.0f}, p95 {cuts[94]:.0f}, p99 {cuts[98]:.0f},"
-              f" range {min(times):.0f} to {max(times):.0f} ms, {len(times)} samples")
+    for case, name, times in map(json.loads, sys.stdin):
+        samples.setdefault((case, name), []).extend(times)
+    for (case, name), times in samples.items():
+        if case == "echo":
+            cuts = statistics.quantiles(times, n=100, method="inclusive")
+            for metric, percent in ("median", 50), ("p95", 95), ("p99", 99):
+                record(case, name, f"{metric}, ms", 1, cuts[percent - 1])
+        else:
+            for number, millis in enumerate(times, 1):
+                record(case, name, "s", number, millis / 1000)
 
 
 {"measure": measure, "report": report}[sys.argv[1]](*sys.argv[2:])

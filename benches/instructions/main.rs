@@ -19,6 +19,7 @@ use aqueduct::config::BusyPoll;
 use aqueduct::congestion::Congestion;
 use aqueduct_benchkit::core_pair::CorePair;
 use aqueduct_benchkit::placement::Placement;
+use aqueduct_benchkit::records::Output;
 use aqueduct_secure::{PrivateKey, Security};
 use clap::{Parser, ValueEnum};
 
@@ -44,6 +45,11 @@ struct Arguments {
     /// Keep the profiles in this directory
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
+    /// How often to count each case
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    rounds: u64,
+    #[command(flatten)]
+    output: Output,
     /// Be the measured process, for this many operations
     #[arg(long, hide = true, requires = "key")]
     measured: Option<u32>,
@@ -228,13 +234,21 @@ fn main() -> Outcome<ExitCode> {
     }
     println!("| Case | Instructions | System calls | Cache lines |\n|---|---:|---:|---:|");
     let mut code = ExitCode::SUCCESS;
-    for case in cases {
+    let mut records = arguments.output.create()?;
+    let runs = (1..=arguments.rounds).flat_map(|round| cases.iter().map(move |it| (round, it)));
+    for (round, case) in runs {
         let (name, counts) = (case.name(), case.measure(&key, directory)?);
         let (instructions, system_calls) = (counts.instructions, counts.system_calls);
         let lines = counts
             .cache_lines
             .map_or("-".into(), |it| format!("{it:.0}"));
         println!("| {name} | {instructions:.0} | {system_calls:.2} | {lines} |");
+        let metrics = [
+            ("Instructions", instructions),
+            ("System calls", system_calls),
+        ];
+        let misses = counts.cache_lines.map(|it| ("Cache lines", it));
+        records.add("callgrind", &name, round, metrics.into_iter().chain(misses))?;
         let recorded = case.recorded().filter(|_| arguments.check);
         if let Some(recorded) = recorded.filter(|it| counts.exceed(*it, TOLERANCE)) {
             eprintln!("error: {name} has risen from {recorded:?}");

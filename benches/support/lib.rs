@@ -5,19 +5,28 @@
 
 #![expect(missing_debug_implementations, reason = "not a published library")]
 
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "workloads", target_os = "linux"))]
 pub mod bare_udp;
+#[cfg(feature = "workloads")]
 pub mod carrier;
+#[cfg(feature = "workloads")]
 pub mod core_pair;
 pub mod cpu;
+pub mod figure;
+#[cfg(feature = "workloads")]
 pub mod harness;
+#[cfg(feature = "workloads")]
 pub mod latency;
+pub mod machine;
 pub mod pattern;
 pub mod peer;
 pub mod placement;
 pub mod records;
 pub mod statistics;
+pub mod summary;
+#[cfg(feature = "workloads")]
 pub mod transport;
+#[cfg(feature = "workloads")]
 pub mod works;
 
 use std::time::Instant;

@@ -8,14 +8,6 @@ pub use aqueduct_testkit::statistics::percentile;
 #[derive(Clone, Debug, Default)]
 pub struct Samples(Vec<u64>);
 
-impl From<&[u64]> for Samples {
-    fn from(values: &[u64]) -> Self {
-        let mut sorted = values.to_vec();
-        sorted.sort_unstable();
-        Samples(sorted)
-    }
-}
-
 impl Samples {
     /// Adds a sample.
     pub fn add(&mut self, value: u64) {
@@ -65,21 +57,23 @@ pub fn ratio(part: u64, whole: u64) -> String {
     format!("{}.{:02}", hundredths / 100, hundredths % 100)
 }
 
-/// Prints a Markdown table with the column titles `head`.
-pub fn print_table(head: &[&str], rows: &[Vec<String>]) {
-    println!("\n| {} |", head.join(" | "));
-    println!("|---|{}", "---:|".repeat(head.len() - 1));
+/// Formats a Markdown table with the column titles `head`.
+pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+    let alignment = "--:|".repeat(head.len() - 1);
+    let mut text = format!("| {} |\n|---|{alignment}\n", head.join(" | "));
     for row in rows {
-        println!("| {} |", row.join(" | "));
+        text += &format!("| {} |\n", row.join(" | "));
     }
-    println!();
+    text
 }
 
-/// Formats the median and range of the ratios between the values of the same round.
-pub fn ratios(parts: &[u64], wholes: &[u64]) -> String {
-    let mut hundredths = Samples::default();
-    for (part, whole) in parts.iter().zip(wholes) {
-        hundredths.add(part.saturating_mul(100) / whole.max(&1));
-    }
-    hundredths.show(|value| ratio(value, 100))
+/// Returns a row of a [`table`].
+pub fn row(label: impl Into<String>, cells: impl IntoIterator<Item: ToString>) -> Vec<String> {
+    let cells = cells.into_iter().map(|cell| cell.to_string());
+    [label.into()].into_iter().chain(cells).collect()
+}
+
+/// Prints a [`table`] between empty lines.
+pub fn print_table(head: &[&str], rows: &[Vec<String>]) {
+    println!("\n{}", table(head, rows));
 }

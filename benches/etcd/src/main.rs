@@ -14,6 +14,8 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
+use aqueduct_benchkit::records::Output;
+use aqueduct_benchkit::summary::summary;
 use clap::{Parser, ValueEnum};
 
 use crate::workload::{WORKLOADS, Workload};
@@ -43,6 +45,8 @@ struct Arguments {
     /// Directory for the nodes' files. It must be on a real disk
     #[arg(long, default_value = ".")]
     data: PathBuf,
+    #[command(flatten)]
+    output: Output,
     /// Runs one round of one system, on the network that this process is in
     #[arg(long, hide = true)]
     system: Option<System>,
@@ -72,26 +76,21 @@ async fn main() -> Outcome<()> {
         println!("{}", arguments.run_round(system, workloads[0]).await?);
         return Ok(());
     }
-    println!("workload        clients  aqueduct writes/s  etcd writes/s  ratio (median, range)");
+    let mut records = arguments.output.create()?;
     for workload in workloads {
-        let mut rounds = Vec::new();
+        let case = match arguments.clients.is_empty() {
+            true => workload.name.to_owned(),
+            false => format!("{}, {} clients", workload.name, workload.clients),
+        };
         for seed in 1..=arguments.rounds {
-            let ours = arguments.spawn_round("aqueduct", workload, seed).await?;
-            let theirs = arguments.spawn_round("etcd", workload, seed).await?;
-            rounds.push([ours, theirs, ours / theirs]);
+            for system in ["etcd", "aqueduct"] {
+                let rate = arguments.spawn_round(system, workload, seed).await?;
+                eprintln!("{case}, round {seed}: {system}: {rate:.0} writes/s");
+                records.add(&case, system, seed.into(), [("Writes/s", rate)])?;
+            }
         }
-        let [ours, theirs, ratios] = [0, 1, 2].map(|column| {
-            let mut values: Vec<f64> = rounds.iter().map(|round| round[column]).collect();
-            values.sort_by(f64::total_cmp);
-            values
-        });
-        let (middle, last) = (rounds.len() / 2, rounds.len() - 1);
-        let Workload { name, clients, .. } = workload;
-        println!(
-            "{name:<14}  {clients:>7}  {:>17.0}  {:>13.0}  {:.2} ({:.2} to {:.2})",
-            ours[middle], theirs[middle], ratios[middle], ratios[0], ratios[last]
-        );
     }
+    println!("{}", summary(&records));
     Ok(())
 }
 

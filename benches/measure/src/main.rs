@@ -1,30 +1,27 @@
 //! Measures every figure of the README and of docs/BENCHMARKS.md, and writes it there.
 //!
-//! For each table, it builds and runs the benchmark, and stores the output in
+//! For each table, it builds and runs the benchmark, and stores its records in
 //! `target/measure/COMMIT/TABLE`. An interrupted run of the same commit resumes from there. It then
 //! replaces the table, its plot, and what the README repeats of it. A figure that is missing is an
 //! error, and leaves its table as it is.
 
-mod figure;
-mod local;
+mod better;
 mod page;
-mod paths;
 mod plot;
-mod printed;
 mod programs;
-mod recorded;
+mod results;
 mod run;
+mod table;
 mod tables;
-mod traces;
 
 use std::path::{self, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Parser, ValueEnum};
+use clap::Parser;
 
 use programs::Programs;
 use run::Run;
-use tables::Table;
+use table::Table;
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
@@ -34,7 +31,7 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 #[derive(Parser)]
 struct Arguments {
     /// The tables to measure; all by default, but `recorded` only with --recordings
-    #[arg(value_enum)]
+    #[arg(value_parser = tables::parser())]
     tables: Vec<Table>,
     /// Measure nothing, and write the tables from an earlier run, such as target/measure/COMMIT
     #[arg(long, value_name = "DIR")]
@@ -58,10 +55,10 @@ fn execute(arguments: Arguments) -> Outcome<()> {
     std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))?;
     let mut tables = arguments.tables;
     if tables.is_empty() {
-        tables.extend(Table::value_variants());
+        tables.extend(tables::ALL);
         tables.retain(|table| match &report {
-            Some(results) => results.join(table.name()).exists(),
-            None => *table != Table::Recorded || recordings.is_some(),
+            Some(results) => results.join(table.name).exists(),
+            None => table.name != tables::RECORDED || recordings.is_some(),
         });
     }
     match report {
@@ -70,31 +67,32 @@ fn execute(arguments: Arguments) -> Outcome<()> {
         }
         Some(results) => tables
             .iter()
-            .try_for_each(|table| table.publish(&results.join(table.name()))),
+            .try_for_each(|table| table.publish(&results.join(table.name))),
         None => measure(&tables, recordings),
     }
 }
 
 fn measure(tables: &[Table], recordings: Option<PathBuf>) -> Outcome<()> {
-    if tables.contains(&Table::Recorded) && recordings.is_none() {
+    if tables.iter().any(|it| it.name == tables::RECORDED) && recordings.is_none() {
         return Err("the table `recorded` needs --recordings".into());
     }
     let commit = run::clean_commit()?;
     let results = path::absolute("target/measure")?.join(&commit);
     let needed: Vec<_> = tables
         .iter()
-        .flat_map(|table| table.programs())
+        .flat_map(|table| table.programs)
         .copied()
         .collect();
     let (programs, recordings) = (Programs::build(&needed)?, recordings.unwrap_or_default());
     for table in tables {
-        let results = results.join(table.name());
+        let results = results.join(table.name);
         let run = Run {
             programs: &programs,
             recordings: &recordings,
             results: &results,
         };
-        run.measure(*table, &commit)?;
+        run.begin(&commit)?;
+        (table.measure)(&run)?;
         table.publish(&results)?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Markdown tables, and the regions of a page that hold them.
+//! Replaces the regions and rows of a page that hold figures.
 
 use std::fs;
 
@@ -8,22 +8,6 @@ pub(crate) const BENCHMARKS: &str = "docs/BENCHMARKS.md";
 pub(crate) const README: &str = "README.md";
 
 const END: &str = "<!-- end -->";
-
-pub(crate) type Row = Vec<String>;
-
-pub(crate) fn row(label: impl Into<String>, cells: impl IntoIterator<Item: ToString>) -> Row {
-    let cells = cells.into_iter().map(|cell| cell.to_string());
-    [label.into()].into_iter().chain(cells).collect()
-}
-
-pub(crate) fn table(head: &[&str], rows: Vec<Row>) -> String {
-    let alignment = "--:|".repeat(head.len() - 1);
-    let mut text = format!("| {} |\n|---|{alignment}\n", head.join(" | "));
-    for row in rows {
-        text += &format!("| {} |\n", row.join(" | "));
-    }
-    text
-}
 
 /// A page that is being edited.
 pub(crate) struct Page {
@@ -45,7 +29,7 @@ impl Page {
     }
 
     /// Replaces the row that has the same label as `row`.
-    pub(crate) fn set_row(&mut self, row: &Row) -> Outcome<()> {
+    pub(crate) fn set_row(&mut self, row: &[String]) -> Outcome<()> {
         let start = format!("| {} |", row[0]);
         let old = self.text.lines().find(|line| line.starts_with(&start));
         let old = old.ok_or(format!("{} has no row {start}", self.file))?;
@@ -70,6 +54,8 @@ fn replace(page: &str, name: &str, content: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use aqueduct_benchkit::statistics::row;
+
     use super::*;
 
     #[test]

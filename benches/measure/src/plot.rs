@@ -1,19 +1,13 @@
 //! The plots of goodput against loss and against delay, and of message latency, as SVG.
 
+use aqueduct_benchkit::figure::number;
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use crate::Outcome;
-use crate::figure::number;
-use crate::paths::{ENCRYPTED, LOSSES, MESSAGES, Paths, work_label};
-use crate::recorded::{GROUPS, Ratios, Recorded};
-
-pub(crate) const GOODPUT: &str = "docs/pictures/goodput.svg";
-pub(crate) const LATENCY: &str = "docs/pictures/latency.svg";
-pub(crate) const RECORDED: &str = "docs/pictures/recorded.svg";
 
 const SIZE: (u32, u32) = (760, 420);
-/// The color of each of [`ENCRYPTED`], from a palette for color-blind readers (Okabe and Ito).
+/// The color of each transport, from a palette for color-blind readers (Okabe and Ito).
 const COLORS: [RGBColor; 6] = [
     RGBColor(213, 94, 0),
     RGBColor(0, 114, 178),
@@ -30,7 +24,10 @@ fn font(color: &RGBColor, anchor: HPos) -> TextStyle<'static> {
     style.pos(Pos::new(anchor, VPos::Center))
 }
 
-pub(crate) fn goodput(paths: &Paths) -> Outcome<String> {
+/// Draws a labeled line for each transport, through points of a loss in percent and Mbit/s.
+pub(crate) fn goodput(lines: Vec<(&str, Vec<(f64, f64)>)>) -> Outcome<String> {
+    let points = lines.iter().flat_map(|(_, points)| points);
+    let loss_max = points.map(|it| it.0).fold(0.0, f64::max);
     let mut svg = String::new();
     {
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
@@ -42,7 +39,7 @@ pub(crate) fn goodput(paths: &Paths) -> Outcome<String> {
             .margin_right(160)
             .x_label_area_size(44)
             .y_label_area_size(52)
-            .build_cartesian_2d(0.0..LOSSES[LOSSES.len() - 1], 0.0..100.0)?;
+            .build_cartesian_2d(0.0..loss_max, 0.0..100.0)?;
         chart
             .configure_mesh()
             .max_light_lines(0)
@@ -54,9 +51,7 @@ pub(crate) fn goodput(paths: &Paths) -> Outcome<String> {
             .y_desc("Mbit/s")
             .draw()?;
         let mut labels = Vec::new();
-        for ((stack, label), color) in ENCRYPTED.into_iter().zip(COLORS).rev() {
-            let point = |loss: &f64| Ok((*loss, paths.goodput(stack, *loss)?.median()));
-            let points = LOSSES.iter().map(point).collect::<Outcome<Vec<_>>>()?;
+        for ((label, points), color) in lines.into_iter().zip(COLORS).rev() {
             labels.extend(
                 points
                     .last()
@@ -77,16 +72,24 @@ pub(crate) fn goodput(paths: &Paths) -> Outcome<String> {
     Ok(svg)
 }
 
+/// A transport's goodput and p95 queuing delay, relative to kernel BBR.
+#[derive(Clone, Copy)]
+pub(crate) struct Ratios {
+    pub(crate) goodput: f64,
+    pub(crate) delay: f64,
+}
+
+/// A group of recordings, with the ratios of aqueduct and of CUBIC.
+pub(crate) struct Panel {
+    pub(crate) heading: &'static str,
+    pub(crate) paths: Vec<[Ratios; 2]>,
+    pub(crate) mean: [Ratios; 2],
+}
+
 /// Draws a dot for each recording and transport, and a ring for each transport's mean.
-pub(crate) fn recorded(recorded: &Recorded) -> Outcome<String> {
+pub(crate) fn recorded(groups: &[Panel]) -> Outcome<String> {
     let point = |it: &Ratios| (it.delay.log2(), it.goodput);
-    let points = || {
-        [false, true]
-            .into_iter()
-            .flat_map(|it| recorded.group(it))
-            .flatten()
-            .map(|it| point(&it))
-    };
+    let points = || groups.iter().flat_map(|it| &it.paths).flatten().map(point);
     let left = points().map(|it| it.0).fold(-1.0, f64::min).floor();
     let right = points().map(|it| it.0).fold(1.0, f64::max).ceil();
     let top = points().map(|it| it.1).fold(1.0, f64::max) + 0.2;
@@ -98,10 +101,10 @@ pub(crate) fn recorded(recorded: &Recorded) -> Outcome<String> {
         let panels = area
             .margin(12, 0, 0, 0)
             .titled(title, ("sans-serif", 22))?
-            .split_evenly((1, 2));
-        for (panel, (heading, has_loss)) in panels.iter().zip(GROUPS) {
+            .split_evenly((1, groups.len()));
+        for (panel, group) in panels.iter().zip(groups) {
             let mut chart = ChartBuilder::on(panel)
-                .caption(heading, ("sans-serif", 19))
+                .caption(group.heading, ("sans-serif", 19))
                 .margin(12)
                 .x_label_area_size(44)
                 .y_label_area_size(52)
@@ -116,7 +119,7 @@ pub(crate) fn recorded(recorded: &Recorded) -> Outcome<String> {
                 .x_desc("p95 queuing delay")
                 .y_desc("Goodput")
                 .draw()?;
-            let [ours, cubic] = recorded.mean(has_loss).map(|it| point(&it));
+            let [ours, cubic] = group.mean.map(|it| point(&it));
             for (label, mean, color, lines) in [
                 ("aqueduct", ours, COLORS[0], 2),
                 ("BBR", (0.0, 1.0), COLORS[1], -2),
@@ -129,7 +132,7 @@ pub(crate) fn recorded(recorded: &Recorded) -> Outcome<String> {
             for (index, color) in [COLORS[0], COLORS[5]].into_iter().enumerate() {
                 let dot =
                     |it: &[Ratios; 2]| Circle::new(point(&it[index]), 4, color.mix(0.6).filled());
-                chart.draw_series(recorded.group(has_loss).iter().map(dot))?;
+                chart.draw_series(group.paths.iter().map(dot))?;
             }
         }
         area.present()?;
@@ -138,30 +141,14 @@ pub(crate) fn recorded(recorded: &Recorded) -> Outcome<String> {
 }
 
 /// The latency of one transport, in ms.
-struct Bar {
-    label: &'static str,
-    median: f64,
-    p99: f64,
-}
-
-pub(crate) fn latency(paths: &Paths) -> Outcome<String> {
-    let mut groups = Vec::new();
-    for (work, stacks) in MESSAGES {
-        let mut bars = Vec::new();
-        for (stack, label) in stacks {
-            bars.push(Bar {
-                label,
-                median: paths.latency(stack, work, 50)?.median(),
-                p99: paths.latency(stack, work, 99)?.median(),
-            });
-        }
-        groups.push((work_label(work), bars));
-    }
-    draw_bars(&groups)
+pub(crate) struct Bar {
+    pub(crate) label: &'static str,
+    pub(crate) median: f64,
+    pub(crate) p99: f64,
 }
 
 /// Draws each group under its heading, all on one scale.
-fn draw_bars(groups: &[(String, Vec<Bar>)]) -> Outcome<String> {
+pub(crate) fn latency(groups: &[(&str, Vec<Bar>)]) -> Outcome<String> {
     /// The x coordinate at which bars start, and the length of the longest.
     const BARS: (i32, f64) = (160, 520.0);
     /// The opacity of a bar from the median to the p99.
@@ -210,8 +197,8 @@ mod tests {
 
     #[test]
     fn groups_share_one_scale() {
-        let group = |label, median, p99| (String::from(label), vec![Bar { label, median, p99 }]);
-        let svg = draw_bars(&[group("small", 50.0, 100.0), group("large", 100.0, 400.0)]).unwrap();
+        let group = |label, median, p99| (label, vec![Bar { label, median, p99 }]);
+        let svg = latency(&[group("small", 50.0, 100.0), group("large", 100.0, 400.0)]).unwrap();
         let bars = svg.lines().filter(|it| it.starts_with("<rect x=\"160\""));
         let widths = bars.filter_map(|it| it.split_once("width=\"")?.1.split('"').next());
         assert_eq!(Vec::from_iter(widths), ["130", "65", "520", "130"]);

@@ -1,21 +1,14 @@
-//! Runs the benchmarks of a table, and stores their output.
+//! Runs the benchmarks of a table, and stores their records.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::programs::Programs;
-use crate::tables::Table;
-use crate::{Outcome, local, page, paths, printed, recorded, traces};
+use aqueduct_benchkit::machine;
 
-// The files in the directory of one table.
-pub(crate) const MACHINE: &str = "machine.txt";
-pub(crate) const RECORDS: &str = "records.jsonl";
-pub(crate) const OUTPUT: &str = "output.txt";
-pub(crate) const SYSTEM_CALLS: &str = "system-calls.txt";
-pub(crate) const RSYNC: &str = "rsync.txt";
-pub(crate) const KV_KILLS: &str = "kv-kills.txt";
-pub(crate) const CHAIN_KILLS: &str = "chain-kills.txt";
+use crate::programs::Programs;
+use crate::results::{MACHINE, RECORDS, ROUNDS};
+use crate::{Outcome, page};
 
 const PLAN_ATTEMPTS: u32 = 4;
 /// A run is invalid if the link emulator stalls for the RTT of most paths, which empties their queue.
@@ -42,156 +35,83 @@ pub(crate) struct Run<'r> {
 }
 
 impl Run<'_> {
-    /// Makes the measurements that the directory `results` does not hold yet.
-    pub(crate) fn measure(&self, table: Table, commit: &str) -> Outcome<()> {
+    /// Creates the directory of the results, and names the commit and the machine in it.
+    pub(crate) fn begin(&self, commit: &str) -> Outcome<()> {
         fs::create_dir_all(self.results)?;
-        self.store(MACHINE, || machine(commit))?;
-        let program = |name| self.programs.command(name);
-        match table {
-            Table::Loss | Table::Difficult => self.plan(table, &["--seconds=10"]),
-            Table::Messages => self.plan(table, &["--seconds=25"]),
-            Table::Competition => self.plan(table, &["--seconds=32", "--jobs=3"]),
-            Table::Recorded => self.replay(),
-            Table::Plaintext => self.peers(local::plaintext_scenarios()),
-            Table::Encrypted => self.peers(local::encrypted_scenarios()),
-            Table::Overload => self.save(OUTPUT, &mut program("overload")?),
-            Table::Fleet => self.save(OUTPUT, &mut program("fleet")?),
-            Table::Instructions => {
-                self.repeat(SYSTEM_CALLS, || self.system_calls_per_connect())?;
-                self.repeat(OUTPUT, || output(&mut program("instructions")?))
-            }
-            Table::Command => {
-                self.save(OUTPUT, &mut self.script("benches/cli.sh")?)?;
-                self.save(RSYNC, &mut self.script("benches/ssh.sh")?)
-            }
-            Table::Ssh => self.save(OUTPUT, self.script("benches/ssh.sh")?.arg("echo")),
-            Table::Shared => self.save(OUTPUT, &mut self.script("benches/shared.sh")?),
-            Table::Etcd => {
-                let mut command = program("aqueduct-etcd")?;
-                command.arg("--linkem").arg(self.programs.path("linkem")?);
-                self.save(OUTPUT, command.arg("--data").arg(self.results))
-            }
-            Table::Chain => self.save(OUTPUT, program("chain_versus_raft")?.arg("--time-ms=1000")),
-            Table::Failover => {
-                let demo = ["demo", &format!("--rounds={}", printed::KILLS)];
-                self.save(KV_KILLS, program("aqueduct")?.arg("kv").args(demo))?;
-                self.save(CHAIN_KILLS, program("aqueduct")?.arg("chain").args(demo))
-            }
-            Table::Traces => traces::draw(self.programs, self.results),
-        }
-    }
-
-    /// Runs the plan of `benches/path` that has the table's name.
-    fn plan(&self, table: Table, flags: &[&str]) -> Outcome<()> {
-        let mut command = self.programs.command("aqueduct-path")?;
-        command.env("LINKEM", self.programs.path("linkem")?);
-        command.args(["run", &table.name()]).args(flags);
-        command.arg(format!("--seeds={}", paths::SEEDS));
-        command.arg("--out").arg(self.results.join(RECORDS));
-        // quinn closes a connection whose stream has more than 1,024 gaps, which its BBR can
-        // cause. A further attempt repeats only the measurements that failed.
-        if !(1..PLAN_ATTEMPTS).any(|_| run(&mut command).is_ok()) {
-            run(&mut command)?;
+        let file = self.results.join(MACHINE);
+        if !file.exists() {
+            let rustc = output(Command::new("rustc").arg("--version"))?;
+            let rust = rustc.split(' ').nth(1).ok_or("rustc printed no version")?;
+            let machine = machine::describe()?;
+            fs::write(
+                file,
+                format!("Measured at commit {commit} on {machine} and Rust {rust}.\n"),
+            )?;
         }
         Ok(())
     }
 
-    fn replay(&self) -> Outcome<()> {
-        let scratch = tempfile::tempdir()?;
-        let list = scratch.path().join("paths.txt");
-        fs::write(&list, recorded::list())?;
-        std::os::unix::fs::symlink(self.recordings, scratch.path().join(recorded::DIRECTORY))?;
-        let mut command = self.programs.command("aqueduct-path")?;
-        command.env("LINKEM", self.programs.path("linkem")?);
-        command.arg("replay").arg(list);
-        command.args(["--starts=0,40,80", "--jobs=9"]);
-        self.save(OUTPUT, command.args(["--also", recorded::STACKS[1]]))
+    /// Returns the path of a file of records.
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
+        self.results.join(name).with_extension(RECORDS)
     }
 
-    fn peers(&self, scenarios: local::Scenarios) -> Outcome<()> {
-        for (scenario, variants) in scenarios {
-            let mut command = self.programs.command("aqueduct-peers")?;
-            command.args(["--scenario", scenario, "--idle=2000"]);
-            command.arg(format!("--rounds={}", local::rounds(scenario)));
-            command.args(variants.iter().flat_map(|name| ["--only", name]));
-            command.arg("--out").arg(self.results);
-            println!("{scenario}");
-            output(command.arg("--results").arg(self.results.join(RECORDS)))?;
+    /// Lets `write` create a file of records, unless an earlier run has completed it.
+    pub(crate) fn once(&self, name: &str, write: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<()> {
+        let file = self.file(name);
+        if !file.exists() {
+            println!("{}", file.display());
+            let scratch = tempfile::tempdir_in(self.results)?;
+            let partial = scratch.path().join(name);
+            write(&partial)?;
+            fs::rename(partial, file)?;
         }
         Ok(())
     }
 
-    /// Counts at full speed. Under valgrind or strace, more timers would expire per connect.
-    fn system_calls_per_connect(&self) -> Outcome<String> {
-        let count = |connects: u32| {
-            let mut perf = Command::new("perf");
-            perf.args(["stat", "-x,", "--log-fd=1", "-e", "raw_syscalls:sys_enter"]);
-            perf.arg(self.programs.path("instructions")?);
-            // This case is in plaintext, and reads no key.
-            perf.args(["connect", "--key=/dev/null"]);
-            let text = output(perf.arg(format!("--measured={connects}")))?;
-            let mut counts = text.lines().filter_map(|line| line.split_once(','));
-            let count = counts.find_map(|(count, _)| count.parse::<f64>().ok());
-            Outcome::Ok(count.ok_or(format!("perf counted no system calls: {text}"))?)
-        };
-        // The difference leaves out the start and the exit of the process.
-        let (few, many) = (1_000, 6_000);
-        let calls = (count(many)? - count(few)?) / f64::from(many - few);
-        Ok(format!("{}{calls}\n", printed::CALLS_PER_CONNECT))
+    /// Runs a benchmark that has the flag `--records`.
+    pub(crate) fn record(&self, command: &mut Command) -> Outcome<()> {
+        self.once("records", |file| {
+            execute(command.arg("--records").arg(file))
+        })
     }
 
-    /// Returns a script that runs the `aqueduct` command on an emulated path.
-    fn script(&self, file: &str) -> Outcome<Command> {
-        let mut command = Command::new(file);
-        command.arg(self.programs.path("aqueduct")?);
-        command.arg(self.programs.path("linkem")?);
-        command.arg(printed::RUNS.to_string());
+    /// Returns a benchmark that makes this many rounds.
+    pub(crate) fn benchmark(&self, name: &str, rounds: u64) -> Outcome<Command> {
+        let mut command = self.programs.command(name)?;
+        command.arg(format!("--rounds={rounds}"));
         Ok(command)
     }
 
-    fn save(&self, name: &str, command: &mut Command) -> Outcome<()> {
-        self.store(name, || output(command))
+    /// Runs the script of this name in `benches`, which prints its records.
+    pub(crate) fn script(&self, name: &str, arguments: &[&str]) -> Outcome<()> {
+        let mut command = Command::new(format!("benches/{name}.sh"));
+        command.arg(self.programs.path("aqueduct")?);
+        command.arg(self.programs.path("linkem")?);
+        command.arg(ROUNDS.to_string()).args(arguments);
+        self.once(name, |file| Ok(fs::write(file, output(&mut command)?)?))
     }
 
-    fn repeat(&self, name: &str, once: impl Fn() -> Outcome<String>) -> Outcome<()> {
-        self.store(name, || (0..printed::RUNS).map(|_| once()).collect())
-    }
-
-    /// Writes the file `name`, unless it exists.
-    fn store(&self, name: &str, text: impl FnOnce() -> Outcome<String>) -> Outcome<()> {
-        let file = self.results.join(name);
-        if !file.exists() {
-            println!("{}", file.display());
-            fs::write(file, text()?)?;
+    /// Runs a plan of `benches/path`, which resumes by itself.
+    pub(crate) fn plan(&self, arguments: &[&str]) -> Outcome<()> {
+        let mut command = self.programs.command("aqueduct-path")?;
+        command.env("LINKEM", self.programs.path("linkem")?);
+        command.args(["run", &format!("--seeds={ROUNDS}")]);
+        command
+            .args(arguments)
+            .arg("--out")
+            .arg(self.file("records"));
+        // quinn closes a connection whose stream has more than 1,024 gaps, which its BBR can
+        // cause. A further attempt repeats only the measurements that failed.
+        if !(1..PLAN_ATTEMPTS).any(|_| execute(&mut command).is_ok()) {
+            execute(&mut command)?;
         }
         Ok(())
     }
 }
 
-fn machine(commit: &str) -> Outcome<String> {
-    let cpus = fs::read_to_string("/proc/cpuinfo")?;
-    let model = cpus
-        .lines()
-        .find_map(|line| line.strip_prefix("model name"));
-    let model = model.map_or("unknown model", |it| {
-        it.trim_start_matches([' ', '\t', ':'])
-    });
-    let kind = if cpus.contains(" hypervisor") {
-        "virtual CPUs"
-    } else {
-        "CPUs"
-    };
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
-    let linux = release.split(['-', '\n']).next().unwrap_or_default();
-    let rustc = output(Command::new("rustc").arg("--version"))?;
-    let rust = rustc.split(' ').nth(1).ok_or("rustc printed no version")?;
-    let count = std::thread::available_parallelism()?;
-    Ok(format!(
-        "Measured at commit {commit} on {count} {kind} ({model}), Linux {linux} and Rust {rust}.\n"
-    ))
-}
-
-fn run(command: &mut Command) -> Outcome<()> {
+/// Runs a command, and shows what it prints.
+pub(crate) fn execute(command: &mut Command) -> Outcome<()> {
     output(command.stdout(Stdio::inherit())).map(drop)
 }
 

@@ -11,12 +11,12 @@ mod content;
 mod encrypted;
 mod kcptun;
 mod latency;
+mod measurement;
 mod order;
 mod path;
 mod plan;
 mod published;
 mod replay;
-mod results;
 mod run;
 mod serve;
 mod stack;
@@ -134,7 +134,7 @@ fn execute(command: Command) -> io::Result<()> {
                 only,
                 except,
             };
-            run::run(&wanted, out, jobs)
+            run::run(&wanted, &out, jobs)
         }
         Command::Replay(replay) => replay.run(),
         Command::Serve {

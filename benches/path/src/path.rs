@@ -6,7 +6,7 @@ use std::fmt;
 use std::io;
 use std::process::{Command, Stdio};
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use crate::encrypted::CERTIFICATE;
 
@@ -27,7 +27,7 @@ const KERNEL: [&str; 4] = [
 ];
 
 /// The parameters of an emulated path.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Path {
     /// The rate in Mbit/s, including IP headers.
     pub(crate) rate: f64,
@@ -38,10 +38,8 @@ pub(crate) struct Path {
     /// The queue size, as a multiple of the bandwidth-delay product.
     pub(crate) queue: f64,
     /// The maximum random extra delay in each direction, in ms.
-    #[serde(default)]
     pub(crate) jitter: f64,
     /// The mean length of a loss burst, or 0 if losses are independent.
-    #[serde(default)]
     pub(crate) burst: u32,
     pub(crate) seed: u64,
 }
@@ -63,30 +61,28 @@ impl Path {
 
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Path {
-            rate,
-            rtt,
-            loss,
-            queue,
-            jitter,
-            ..
-        } = self;
-        write!(f, "{rate} Mbit/s, {rtt} ms, {loss} %, {queue} BDP")?;
-        if *jitter > 0.0 {
-            write!(f, ", {jitter} ms of jitter")?;
+        write!(
+            f,
+            "{} Mbit/s, {} ms, {} BDP",
+            self.rate, self.rtt, self.queue
+        )?;
+        if self.jitter > 0.0 {
+            write!(f, ", {} ms jitter", self.jitter)?;
+        }
+        if self.loss > 0.0 {
+            write!(f, ", {}% loss", self.loss)?;
         }
         if self.burst > 0 {
-            write!(f, ", bursts of {}", self.burst)?;
+            write!(f, " in bursts of {}", self.burst)?;
         }
         Ok(())
     }
 }
 
 /// The emulator's statistics for the direction from client to server.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Deserialize)]
 pub(crate) struct Link {
     pub(crate) in_pkts: u64,
-    #[serde(default)]
     pub(crate) in_bytes: u64,
     pub(crate) drop_queue: u64,
     pub(crate) drop_loss: u64,
@@ -152,7 +148,8 @@ impl Ends<'_> {
         let mut lines: Vec<_> = lines.map(str::to_owned).collect();
         let links: Links = serde_json::from_str(&lines.pop().unwrap_or_default())?;
         let up = links.link.into_iter().find(|one| one.dir == "up");
-        Ok((lines, up.map(|one| one.link).unwrap_or_default()))
+        let up = up.ok_or_else(|| io::Error::other("the emulator printed no statistics"))?;
+        Ok((lines, up.link))
     }
 }
 

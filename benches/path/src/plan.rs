@@ -12,7 +12,6 @@ pub(crate) const START: u64 = 3;
 /// One measurement to make.
 #[derive(Clone, Debug)]
 pub(crate) struct Task {
-    pub(crate) kind: &'static str,
     pub(crate) path: Path,
     pub(crate) work: Work,
 }
@@ -52,7 +51,7 @@ impl Task {
         let Path {
             rate, rtt, loss, ..
         } = self.path;
-        let name = self.name();
+        let name = self.subject();
         let is_loss_based = name.contains("cubic") || name.contains("reno");
         if !is_loss_based {
             return rate;
@@ -61,24 +60,31 @@ impl Task {
         rate.min(packets * PACKET_KBIT / rtt)
     }
 
-    /// Returns the name under which the result is stored.
-    pub(crate) fn name(&self) -> String {
+    /// Returns the case of its records: the path, and any messages.
+    pub(crate) fn case(&self) -> String {
         match &self.work {
-            Work::Flows { stacks, .. } => join(stacks),
-            Work::Goodput { stack, .. } => stack.to_string(),
+            Work::Flows { .. } | Work::Goodput { .. } => self.path.to_string(),
             Work::Latency {
-                stack,
-                bytes,
-                interval,
-                ..
-            } => format!("{stack} echo of {bytes} B every {interval} ms"),
+                bytes, interval, ..
+            } => format!("{}; echo of {bytes} B every {interval} ms", self.path),
         }
+    }
+
+    /// Returns the subject of its records: the stacks, separated by spaces.
+    pub(crate) fn subject(&self) -> String {
+        Vec::from_iter(self.work.stacks().iter().map(Stack::to_string)).join(" ")
     }
 }
 
-pub(crate) fn join(stacks: &[Stack]) -> String {
-    let names: Vec<_> = stacks.iter().map(Stack::to_string).collect();
-    names.join(" ")
+impl Work {
+    pub(crate) fn stacks(&self) -> &[Stack] {
+        match self {
+            Work::Flows { stacks, .. } => stacks,
+            Work::Goodput { stack, .. } | Work::Latency { stack, .. } => {
+                std::slice::from_ref(stack)
+            }
+        }
+    }
 }
 
 pub(crate) fn stack(name: &str) -> Stack {

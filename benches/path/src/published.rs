@@ -15,13 +15,13 @@ const ENCRYPTED: [&str; 6] = [
 ];
 const PLAINTEXT: [&str; 2] = ["aqueduct:default", "tcp:bbr"];
 
-fn goodputs(kind: &'static str, path: Path, names: &[&str], from: u64, until: u64) -> Vec<Task> {
+fn goodputs(path: Path, names: &[&str], from: u64, until: u64) -> Vec<Task> {
     let work = |name: &&str| Work::Goodput {
         stack: stack(name),
         from,
         until,
     };
-    let task = |work| Task { kind, path, work };
+    let task = |work| Task { path, work };
     names.iter().map(work).map(task).collect()
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn loss(seconds: u64) -> Vec<Task> {
             it
         }
     });
-    let tasks = |path| goodputs("loss", path, &stacks, START, seconds);
+    let tasks = |path| goodputs(path, &stacks, START, seconds);
     paths.into_iter().flat_map(tasks).collect()
 }
 
@@ -46,7 +46,6 @@ pub(crate) fn messages(seconds: u64) -> Vec<Task> {
     let mut tasks = Vec::new();
     for (bytes, interval, names) in workloads {
         tasks.extend(names.iter().map(|name| Task {
-            kind: "messages",
             path: Path::new(10.0, 80.0, 5.0, 1.0),
             work: Work::Latency {
                 stack: stack(name),
@@ -75,14 +74,13 @@ pub(crate) fn difficult(seconds: u64) -> Vec<Task> {
         Path::new(200.0, 1.0, 2.0, 4.0),
         Path::new(500.0, 10.0, 0.0, 1.0),
     ];
-    let tasks = |path| goodputs("difficult", path, &PLAINTEXT, START, seconds);
+    let tasks = |path| goodputs(path, &PLAINTEXT, START, seconds);
     paths.into_iter().flat_map(tasks).collect()
 }
 
 /// Returns the default controller and kernel BBR, each beside one kernel CUBIC flow.
 pub(crate) fn competition(seconds: u64) -> Vec<Task> {
     let task = |queue, name| Task {
-        kind: "competition",
         path: shared(queue),
         work: Work::Flows {
             stacks: vec![stack(name), stack("tcp:cubic")],
@@ -99,7 +97,7 @@ pub(crate) fn competition(seconds: u64) -> Vec<Task> {
 pub(crate) fn drawn(seed: u64, seconds: u64) -> Vec<Task> {
     let uniform = |index| (word(seed, index) % 1_000) as f64 / 1e3;
     let log_uniform = |index, low: f64, high: f64| low * (high / low).powf(uniform(index));
-    // Short decimals read back from the results file unchanged.
+    // Short decimals keep the name of the path readable.
     let round = |value: f64| (value * 100.0).round() / 100.0;
     let (rate, rtt) = (log_uniform(0, 0.064, 300.0), log_uniform(1, 2.0, 600.0));
     let two_packets = 24.0 / (rate * rtt);
@@ -112,5 +110,5 @@ pub(crate) fn drawn(seed: u64, seconds: u64) -> Vec<Task> {
         burst: log_uniform(5, 1.0, 15.0).round() as u32,
         seed,
     };
-    goodputs("drawn", path, &PLAINTEXT, seconds / 4, seconds)
+    goodputs(path, &PLAINTEXT, seconds / 4, seconds)
 }

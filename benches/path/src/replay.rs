@@ -7,13 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::{fs, io};
 
-use crate::path::{self, Ends};
-use crate::plan::{Work, stack};
-use crate::results::percentile;
-use crate::run::{client_arguments, goodput, in_parallel, server_arguments};
-use crate::stack::Stack;
+use aqueduct_benchkit::records::Output;
 use linkem::list::{self, Entry};
-use summary::{Figures, Rounds};
+
+use crate::measurement::{Metrics, OVERRUNS, measure};
+use crate::path;
+use crate::plan::{Work, stack};
+use crate::run::in_parallel;
+use crate::stack::Stack;
+use summary::Rounds;
 
 const MESSAGE_BYTES: u64 = 200;
 const MESSAGE_INTERVAL_MS: u64 = 20;
@@ -41,14 +43,17 @@ pub(crate) struct Replay {
     /// Echo 200 bytes every 20 ms, instead of sending as much as possible
     #[arg(long)]
     messages: bool,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// One transport on one path from one starting point.
 struct Measurement<'a> {
     entry: &'a Entry,
     start: u32,
+    round: u64,
     stack: &'a Stack,
-    figures: OnceLock<Figures>,
+    metrics: OnceLock<Metrics>,
 }
 
 impl Replay {
@@ -64,12 +69,13 @@ impl Replay {
         .concat();
         let mut all = Vec::new();
         for entry in &entries {
-            for &start in &self.starts {
+            for (round, &start) in (1..).zip(&self.starts) {
                 all.extend(stacks.iter().map(|stack| Measurement {
                     entry,
                     start,
+                    round,
                     stack,
-                    figures: OnceLock::new(),
+                    metrics: OnceLock::new(),
                 }));
             }
         }
@@ -78,15 +84,13 @@ impl Replay {
         } else {
             &summary::BULK
         };
+        let mut records = self.output.create()?;
         let certificate = tempfile::tempdir()?;
         aqueduct_bench_tls::make_certificate(certificate.path())?;
         eprintln!("{} measurements to make", all.len());
         in_parallel(&all, self.jobs.get(), |one| {
             let text = match self.measure(one, certificate.path()) {
-                Ok((figures, late)) => {
-                    let text = summary::line(columns, one.figures.get_or_init(|| figures));
-                    format!("{text}; late p99 {late} us")
-                }
+                Ok(metrics) => format!("{:.2?}", one.metrics.get_or_init(|| metrics)),
                 Err(error) => format!("FAILED: {error}"),
             };
             eprintln!(
@@ -95,10 +99,14 @@ impl Replay {
             );
             Ok(())
         })?;
-        let figures: Vec<_> = all
-            .iter()
-            .filter_map(|one| one.figures.get().copied())
-            .collect();
+        let mut figures = Vec::new();
+        for one in &all {
+            if let Some(metrics) = one.metrics.get() {
+                figures.push(columns.map(|(metric, _)| metrics[metric]));
+                let subject = one.stack.to_string();
+                records.add(&one.entry.name, &subject, one.round, metrics.clone())?;
+            }
+        }
         if figures.len() < all.len() {
             let count = all.len() - figures.len();
             return Err(io::Error::other(format!("{count} measurements failed")));
@@ -122,41 +130,13 @@ impl Replay {
         Ok(entries)
     }
 
-    /// Returns the figures, and the p99 of the emulator's lateness in microseconds.
-    fn measure(&self, one: &Measurement<'_>, certificate: &Path) -> io::Result<(Figures, u64)> {
-        let work = self.work(one.stack.clone());
-        let (client, limit) = client_arguments(&work);
-        let ends = Ends {
-            server: server_arguments(&work),
-            client,
-            certificate,
-            limit,
-        };
-        let (lines, link) = ends.run(&one.entry.options_from(one.start))?;
-        if link.overruns > 0 {
+    fn measure(&self, one: &Measurement<'_>, certificate: &Path) -> io::Result<Metrics> {
+        let options = one.entry.options_from(one.start);
+        let metrics = measure(&self.work(one.stack.clone()), &options, certificate)?;
+        if metrics[OVERRUNS] > 0.0 {
             return Err(io::Error::other("the emulator fell behind; lower --jobs"));
         }
-        let [amount, median, tail] = if self.messages {
-            let late = || io::Error::other(format!("no result within {limit} s"));
-            let times: Vec<f64> = serde_json::from_str(lines.first().ok_or_else(late)?)?;
-            let bytes = link.in_bytes as f64 / times.len() as f64;
-            [
-                bytes,
-                percentile(&times, 50) * 1e3,
-                percentile(&times, 99) * 1e3,
-            ]
-        } else {
-            let rate = goodput(&lines, 0, self.seconds)?;
-            [
-                rate,
-                link.queue_p50_us as f64 / 1e3,
-                link.queue_p95_us as f64 / 1e3,
-            ]
-        };
-        Ok((
-            [amount, median, tail, link.drop_queue as f64],
-            link.late_p99_us,
-        ))
+        Ok(metrics)
     }
 
     fn work(&self, stack: Stack) -> Work {

@@ -1,18 +1,17 @@
 //! Runs the measurements of a plan that have no stored result yet.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use std::{io, slice, thread};
+use std::{io, thread};
 
+use aqueduct_benchkit::records::Records;
 use clap::ValueEnum;
 
-use crate::path::Ends;
-use crate::plan::{Task, Work};
+use crate::measurement::measure;
+use crate::plan::Task;
 use crate::published;
-use crate::results::{Result, Results};
-use crate::serve::Progress;
 
 /// Measurements up to this rate in Mbit/s leave the CPUs mostly idle, so several can run at once.
 const LIGHT: f64 = 100.0;
@@ -78,34 +77,36 @@ impl Wanted {
     }
 
     fn includes(&self, task: &Task) -> bool {
-        let text = format!("{} on {}", task.name(), task.path);
+        let text = format!("{} on {}", task.subject(), task.case());
         let has = |part: &String| text.contains(part.as_str());
         self.only.iter().all(has) && !self.except.iter().any(has)
     }
 }
 
-pub(crate) fn run(wanted: &Wanted, out: PathBuf, jobs: usize) -> io::Result<()> {
-    let results = Results::open(out)?;
+pub(crate) fn run(wanted: &Wanted, out: &Path, jobs: usize) -> io::Result<()> {
+    let records = Records::resume(out)?;
     let tasks: Vec<_> = wanted
         .tasks()
         .into_iter()
-        .filter(|task| results.find(task.kind, &task.path, &task.name()).is_none())
+        .filter(|task| !records.has(&task.case(), &task.subject(), task.path.seed))
         .collect();
     println!("{} measurements to make", tasks.len());
     let (light, heavy): (Vec<_>, Vec<_>) = tasks.into_iter().partition(|it| it.load() <= LIGHT);
     let (very_light, light): (Vec<_>, Vec<_>) =
         light.into_iter().partition(|it| it.load() <= VERY_LIGHT);
-    let (results, certificate) = (Mutex::new(results), tempfile::tempdir()?);
+    let (records, certificate) = (Mutex::new(records), tempfile::tempdir()?);
     aqueduct_bench_tls::make_certificate(certificate.path())?;
     let failures = AtomicUsize::new(0);
-    let work = |task: &Task| match measure(task, certificate.path()) {
-        Ok(result) => {
-            print_result(&result);
+    let work = |task: &Task| match measure(&task.work, &task.path.options(), certificate.path()) {
+        Ok(metrics) => {
+            let (case, subject) = (task.case(), task.subject());
+            println!("{subject} on {case}: {metrics:.2?}");
             let poisoned = |_| io::Error::other("another measurement panicked");
-            results.lock().map_err(poisoned)?.add(result)
+            let mut records = records.lock().map_err(poisoned)?;
+            records.add(&case, &subject, task.path.seed, metrics)
         }
         Err(error) => {
-            println!("{} on {}: FAILED: {error}", task.name(), task.path);
+            println!("{} on {}: FAILED: {error}", task.subject(), task.case());
             failures.fetch_add(1, Ordering::Relaxed);
             Ok(())
         }
@@ -143,128 +144,4 @@ pub(crate) fn in_parallel<T: Sync>(
             .into_iter()
             .try_for_each(|worker| worker.join().map_err(|_| io::Error::other("panicked"))?)
     })
-}
-
-fn measure(task: &Task, certificate: &Path) -> io::Result<Result> {
-    let (client, limit) = client_arguments(&task.work);
-    let ends = Ends {
-        server: server_arguments(&task.work),
-        client,
-        certificate,
-        limit,
-    };
-    let (lines, link) = ends.run(&task.path.options())?;
-    let mut result = Result {
-        kind: task.kind.to_owned(),
-        path: task.path,
-        name: task.name(),
-        flows: Vec::new(),
-        goodput: None,
-        times: Vec::new(),
-        link,
-    };
-    let late = || io::Error::other(format!("no result within {limit} s"));
-    let first = lines.first().ok_or_else(late)?;
-    match task.work {
-        Work::Flows { .. } => result.flows = serde_json::from_str(first)?,
-        Work::Goodput { from, until, .. } => result.goodput = Some(goodput(&lines, from, until)?),
-        Work::Latency { .. } => result.times = serde_json::from_str(first)?,
-    }
-    Ok(result)
-}
-
-/// Returns the goodput in Mbit/s between two seconds, from the server's lines of [`Progress`].
-pub(crate) fn goodput(lines: &[String], from: u64, until: u64) -> io::Result<f64> {
-    let received = |second| {
-        let mut all = lines
-            .iter()
-            .flat_map(|line| serde_json::from_str::<Progress>(line));
-        match all.find(|progress| progress.second == second) {
-            Some(progress) if !progress.altered => Ok(progress.received),
-            Some(_) => Err(io::Error::other("the content arrived altered")),
-            None if second == 0 => Ok(0),
-            None => Err(io::Error::other(format!("no count for second {second}"))),
-        }
-    };
-    Ok((received(until)? - received(from)?) as f64 * 8e-6 / (until - from) as f64)
-}
-
-pub(crate) fn server_arguments(work: &Work) -> Vec<String> {
-    let (stacks, mut arguments) = match work {
-        Work::Flows { stacks, .. } => (&stacks[..], Vec::new()),
-        Work::Goodput { stack, .. } => (slice::from_ref(stack), vec!["--progress".to_owned()]),
-        Work::Latency { stack, .. } => (slice::from_ref(stack), Vec::new()),
-    };
-    if let [stack] = stacks {
-        arguments.push(format!("--stack={stack}"));
-    }
-    arguments
-}
-
-/// Returns the client's arguments, and its time limit in seconds.
-pub(crate) fn client_arguments(work: &Work) -> (Vec<String>, u64) {
-    match work {
-        Work::Flows {
-            stacks,
-            apart,
-            skip,
-            until,
-        } => {
-            let mut arguments = vec!["flows".to_owned()];
-            arguments.extend(stacks.iter().map(ToString::to_string));
-            arguments.extend(["--apart".to_owned(), apart.to_string()]);
-            arguments.extend(["--skip".to_owned(), skip.to_string()]);
-            arguments.extend(["--until".to_owned(), until.to_string()]);
-            (arguments, until + 60)
-        }
-        // The time limit ends this flow.
-        Work::Goodput { stack, until, .. } => {
-            let duration = format!("--until={}", until + 10);
-            (
-                vec!["flows".to_owned(), stack.to_string(), duration],
-                until + 1,
-            )
-        }
-        Work::Latency {
-            stack,
-            bytes,
-            interval,
-            times,
-        } => {
-            let mut arguments = vec!["latency".to_owned(), stack.to_string()];
-            arguments.extend([format!("--bytes={bytes}"), format!("--times={times}")]);
-            arguments.push(format!("--interval={interval}"));
-            (arguments, 1_200)
-        }
-    }
-}
-
-fn print_result(result: &Result) {
-    let link = &result.link;
-    let goodput: Vec<_> = result
-        .flows
-        .iter()
-        .map(|flow| flow.goodput)
-        .chain(result.goodput)
-        .map(|goodput| format!("{goodput:.2}"))
-        .collect();
-    let times: Vec<_> = result
-        .times
-        .iter()
-        .take(20)
-        .map(|time| format!("{time:.3}"))
-        .collect();
-    println!(
-        "{} on {}: {} Mbit/s {} queue p50 {} us p95 {} us, dropped {} + {}, late p99 {} us{}",
-        result.name,
-        result.path,
-        goodput.join(" "),
-        times.join(" "),
-        link.queue_p50_us,
-        link.queue_p95_us,
-        link.drop_queue,
-        link.drop_loss,
-        link.late_p99_us,
-        if link.overruns > 0 { ", OVERRUN" } else { "" }
-    );
 }

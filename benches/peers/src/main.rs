@@ -23,8 +23,6 @@
 
 mod peers;
 mod placement;
-mod report;
-mod results;
 mod run;
 mod scenarios;
 mod stream;
@@ -36,11 +34,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use aqueduct_benchkit::pattern;
+use aqueduct_benchkit::records::Records;
+use aqueduct_benchkit::summary::summary;
+use aqueduct_benchkit::{machine, pattern};
 use clap::{Parser, ValueEnum};
 
 use placement::Placement;
-use results::Results;
 use scenarios::{Amount, Scenario};
 
 #[derive(Parser)]
@@ -138,11 +137,15 @@ fn execute(Arguments { mut options, role }: Arguments) -> io::Result<()> {
     if options.results.is_none() && file.exists() {
         fs::remove_file(&file)?;
     }
-    let mut results = Results::open(file)?;
-    if !options.report {
-        run::run(&options, &mut results)?;
-    }
-    println!("{}", report::write(&results, &options.out)?);
+    let mut records = Records::resume(&file)?;
+    let failures = match options.report {
+        true => Vec::new(),
+        false => run::run(&options, &mut records)?,
+    };
+    let (machine, tables) = (machine::describe()?, summary(&records));
+    let text = format!("{machine}\n\n{tables}\n{}", failures.join("\n"));
+    println!("{text}");
+    fs::write(options.out.join("peers.md"), text)?;
     Ok(())
 }
 

@@ -7,11 +7,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use aqueduct_benchkit::peer::Running;
+use aqueduct_benchkit::records::Records;
 
 use crate::Options;
 use crate::peers::{VARIANTS, Variant};
 use crate::placement::{self, Load, Side, Veth};
-use crate::results::{Outcome, Results};
 use crate::scenarios::{Figures, Scenario};
 use crate::system;
 
@@ -19,12 +19,13 @@ use crate::system;
 /// connections in sequence.
 const TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Runs all measurements that the options select.
+/// Runs all measurements that the options select. Returns a line for each that has failed.
 ///
 /// # Errors
 ///
-/// Fails on a setup or file error. A failed measurement is recorded in the results instead.
-pub(crate) fn run(options: &Options, results: &mut Results) -> io::Result<()> {
+/// Fails on a setup or file error.
+pub(crate) fn run(options: &Options, records: &mut Records) -> io::Result<Vec<String>> {
+    let mut failures = Vec::new();
     system::raise_file_limit()?;
     let certificate = tempfile::tempdir()?;
     aqueduct_bench_tls::make_certificate(certificate.path())?;
@@ -43,9 +44,9 @@ pub(crate) fn run(options: &Options, results: &mut Results) -> io::Result<()> {
             veth,
             certificate: certificate.path(),
         };
-        bench.run(results)?;
+        failures.extend(bench.run(records)?);
     }
-    Ok(())
+    Ok(failures)
 }
 
 struct Bench<'o> {
@@ -56,18 +57,25 @@ struct Bench<'o> {
 }
 
 impl Bench<'_> {
-    fn run(&self, results: &mut Results) -> io::Result<()> {
+    fn run(&self, records: &mut Records) -> io::Result<Vec<String>> {
+        let mut failures = Vec::new();
+        let case = name(self.scenario);
         for round in 1..=self.options.rounds {
             for variant in VARIANTS.iter().filter(|one| self.takes(one)) {
-                if results.has(self.scenario, variant.name, round) {
+                if records.has(&case, variant.name, round) {
                     continue;
                 }
-                let outcome = self.outcome(variant, round);
-                println!("{}", line(&outcome));
-                results.add(outcome)?;
+                let title = format!("{case}, round {round}: {}", variant.name);
+                match self.measure(variant) {
+                    Ok(figures) => {
+                        println!("{title}: {figures:.2?}");
+                        records.add(&case, variant.name, round, figures)?;
+                    }
+                    Err(error) => failures.push(format!("* {title} has no result: {error}")),
+                }
             }
         }
-        Ok(())
+        Ok(failures)
     }
 
     fn takes(&self, variant: &Variant) -> bool {
@@ -77,26 +85,11 @@ impl Bench<'_> {
         is_wanted && scenarios.any(|scenario| *scenario == self.scenario)
     }
 
-    fn outcome(&self, variant: &Variant, round: u64) -> Outcome {
-        let measured = match variant.skip_reason() {
-            Some(why) => Err(io::Error::other(format!("SKIPPED, {why}"))),
-            None => self.measure(variant),
-        };
-        let (figures, failure) = match measured {
-            Ok(figures) => (figures, None),
-            Err(error) => (Figures::new(), Some(error.to_string())),
-        };
-        Outcome {
-            scenario: self.scenario,
-            variant: variant.name.to_owned(),
-            round,
-            figures,
-            failure,
-        }
-    }
-
     /// Starts a server and a client, and parses the results that the client prints.
     fn measure(&self, variant: &Variant) -> io::Result<Figures> {
+        if let Some(reason) = variant.skip_reason() {
+            return Err(io::Error::other(reason));
+        }
         let _load = (self.scenario == Scenario::BusyPingPong)
             .then(Load::start)
             .transpose()?;
@@ -134,18 +127,4 @@ impl Bench<'_> {
 pub(crate) fn name(scenario: Scenario) -> String {
     let value = clap::ValueEnum::to_possible_value(&scenario);
     value.map_or_else(String::new, |value| value.get_name().to_owned())
-}
-
-fn line(outcome: &Outcome) -> String {
-    let figures: Vec<_> = outcome
-        .figures
-        .iter()
-        .map(|(name, value)| format!("{value:.2} {name}"))
-        .collect();
-    let output = outcome.failure.clone().unwrap_or(figures.join(", "));
-    let scenario = name(outcome.scenario);
-    format!(
-        "{scenario}, round {}: {}: {output}",
-        outcome.round, outcome.variant
-    )
 }

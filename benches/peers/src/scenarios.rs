@@ -20,18 +20,13 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use self::requests::Protocol;
 use crate::pattern::Pattern;
 use crate::stream::{Buffer, Peer, READ_MAX, Stream, Tasks, read_exact};
 use crate::system;
 
 /// A workload to measure.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum, Serialize, Deserialize,
-)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
 pub(crate) enum Scenario {
     /// Bulk transfer on one connection, over loopback
     Bulk,

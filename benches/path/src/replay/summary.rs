@@ -63,13 +63,6 @@ fn mean(rounds: Rounds<'_>, value: impl Fn(&[Figures]) -> f64) -> f64 {
     rounds.iter().map(|round| value(round)).sum::<f64>() / rounds.len() as f64
 }
 
-/// Formats one measurement.
-pub(super) fn line(columns: &Columns, figures: &Figures) -> String {
-    let cells = columns.iter().zip(figures);
-    let cells = cells.map(|((title, kind), value)| format!("{title} {}", kind.show(*value)));
-    cells.collect::<Vec<_>>().join("; ")
-}
-
 /// Prints a table of figures, and one of ratios for each transport but the first.
 pub(super) fn print(columns: &Columns, stacks: &[Stack], paths: &[(&str, Rounds<'_>)]) {
     let row = |label: &str, cell: &dyn Fn(Kind, usize) -> String| -> Vec<String> {

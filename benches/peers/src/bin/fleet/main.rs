@@ -14,7 +14,8 @@ use std::{env, fs, io};
 
 use aqueduct_bench_tls::{SOCKET_BUFFER, Settings, make_certificate};
 use aqueduct_benchkit::peer::Running;
-use aqueduct_benchkit::statistics::{Samples, print_table};
+use aqueduct_benchkit::records::Output;
+use aqueduct_benchkit::summary::summary;
 use clap::Parser;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,8 @@ struct Arguments {
     /// The number of clients
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
+    #[command(flatten)]
+    output: Output,
     /// Be the clients of this run
     #[arg(long, hide = true)]
     run: Option<String>,
@@ -80,11 +83,8 @@ fn main() -> io::Result<()> {
     io::stdin().read_line(&mut String::new()).map(drop)
 }
 
-fn compare(
-    &Arguments {
-        rounds, clients, ..
-    }: &Arguments,
-) -> io::Result<()> {
+fn compare(arguments: &Arguments) -> io::Result<()> {
+    let (rounds, clients) = (arguments.rounds, arguments.clients);
     let limit = fs::read_to_string("/proc/sys/net/core/rmem_max")?;
     if limit.trim().parse().ok() < Some(SOCKET_BUFFER) {
         return Err(io::Error::other("net.core.rmem_max is below 4 MiB"));
@@ -93,10 +93,9 @@ fn compare(
     setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
     let directory = tempfile::tempdir()?;
     make_certificate(directory.path())?;
-    let mut results = <[[Samples; 3]; TRANSPORTS.len()]>::default();
+    let mut records = arguments.output.create()?;
     for round in 1..=rounds {
-        for ((name, transport), [slowest, rate, failed]) in TRANSPORTS.into_iter().zip(&mut results)
-        {
+        for (name, transport) in TRANSPORTS {
             eprintln!("round {round} of {rounds}: {name}");
             let keys = directory.path().to_owned();
             let figures = in_namespaces(&Run {
@@ -105,17 +104,15 @@ fn compare(
                 keys,
             })?;
             eprintln!("  {figures:?}");
-            slowest.add(figures.slowest_millis);
-            rate.add(figures.requests_per_second);
-            failed.add(figures.failed_clients);
+            let metrics = [
+                ("Slowest request, ms", figures.slowest_millis as f64),
+                ("Requests/s", figures.requests_per_second as f64),
+                ("Failed clients", figures.failed_clients as f64),
+            ];
+            records.add(&format!("{clients} clients"), name, round.into(), metrics)?;
         }
     }
-    let rows = TRANSPORTS.iter().zip(results).map(|((name, _), samples)| {
-        let [slowest, rate, failed] = samples.map(|it| it.show(|value| value.to_string()));
-        vec![name.to_string(), slowest, rate, failed]
-    });
-    let head = ["", "Slowest request, ms", "Requests/s", "Failed clients"];
-    print_table(&head, &Vec::from_iter(rows));
+    println!("{}", summary(&records));
     Ok(())
 }
 
