@@ -24,7 +24,7 @@ pub(crate) fn edges(directory: &str, sources: impl Iterator<Item = Source>) -> E
         let file = source.name[directory.len() + 1..].trim_end_matches(".rs");
         let segments = file
             .split('/')
-            .filter(|name| !["lib", "mod"].contains(name));
+            .filter(|name| !["lib", "main", "mod"].contains(name));
         names.current = segments.map(str::to_owned).collect();
         names.modules.insert(names.current.clone());
         names.visit_file(&syn::parse_file(&source.text).expect(&source.name));

@@ -85,6 +85,22 @@ fn no_library_crate_has_an_import_cycle() {
 }
 
 #[test]
+fn no_benchmark_has_an_import_cycle() {
+    let mut cycles = Vec::new();
+    for root in ["/lib.rs", "/main.rs"] {
+        for file in files("benches", root) {
+            let directory = file.name.trim_end_matches(root);
+            // Each program in `bin` is a crate of its own.
+            let others = format!("{directory}/bin/");
+            let sources = implementation(directory).filter(|it| !it.name.starts_with(&others));
+            let cyclic = graph::cyclic(&graph::edges(directory, sources));
+            cycles.extend(cyclic.iter().map(|edge| format!("{directory}: {edge}")));
+        }
+    }
+    assert_none(cycles, ADVICE);
+}
+
+#[test]
 fn runtime_modules_import_only_lower_layers() {
     let rank = |module: &str| RUNTIME.iter().position(|name| *name == module);
     assert_layers("src/net", "runtime::", |from, to| {
