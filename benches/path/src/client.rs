@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use aqueduct_transports::duplex::{Counters, Duplex, kernel_counters};
 use serde::{Deserialize, Serialize};
 
-use crate::connection::{Connection, Counters, kernel_counters};
 use crate::content::fill;
 use crate::order::{Answer, Order};
 use crate::stack::Stack;
@@ -98,7 +98,7 @@ fn timed(
 }
 
 /// Writes test data until `done` is set or a write fails.
-fn write_until(to: &mut dyn Connection, seed: u64, done: &AtomicBool) {
+fn write_until(to: &mut dyn Duplex, seed: u64, done: &AtomicBool) {
     let mut buffer = vec![0; WRITE];
     let mut offset = 0;
     while !done.load(Ordering::Relaxed) {
@@ -110,6 +110,6 @@ fn write_until(to: &mut dyn Connection, seed: u64, done: &AtomicBool) {
     }
 }
 
-fn counters(connection: &dyn Connection) -> io::Result<Counters> {
+fn counters(connection: &dyn Duplex) -> io::Result<Counters> {
     connection.counters().map_or_else(kernel_counters, Ok)
 }

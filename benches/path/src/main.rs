@@ -6,9 +6,7 @@
 //! links. `path flows` and `path latency` are the clients of one measurement.
 
 mod client;
-mod connection;
 mod content;
-mod encrypted;
 mod kcptun;
 mod latency;
 mod measurement;
@@ -25,6 +23,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
@@ -107,6 +106,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    // No measurement should include the time that this takes.
+    LazyLock::force(&content::PATTERN);
     match execute(Arguments::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

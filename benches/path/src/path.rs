@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use serde::Deserialize;
 
-use crate::encrypted::CERTIFICATE;
+use crate::stack::CERTIFICATE;
 
 /// The emulator's exit code when it stops both ends at the time limit.
 const LIMIT_REACHED: i32 = 124;

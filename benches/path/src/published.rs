@@ -1,6 +1,7 @@
 //! The plans behind docs/BENCHMARKS.md, and the plan of random paths.
 
-use crate::content::word;
+use aqueduct_testkit::random::Random;
+
 use crate::path::Path;
 use crate::plan::{START, Task, Work, shared, stack};
 
@@ -95,7 +96,9 @@ pub(crate) fn competition(seconds: u64) -> Vec<Task> {
 
 /// Returns the goodput of the default controller and of kernel BBR on a path drawn from `seed`.
 pub(crate) fn drawn(seed: u64, seconds: u64) -> Vec<Task> {
-    let uniform = |index| (word(seed, index) % 1_000) as f64 / 1e3;
+    let mut random = Random::quiet(seed);
+    let draws = [(); 6].map(|()| random.next() % 1_000);
+    let uniform = |index: usize| draws[index] as f64 / 1e3;
     let log_uniform = |index, low: f64, high: f64| low * (high / low).powf(uniform(index));
     // Short decimals keep the name of the path readable.
     let round = |value: f64| (value * 100.0).round() / 100.0;

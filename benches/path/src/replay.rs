@@ -86,7 +86,7 @@ impl Replay {
         };
         let mut records = self.output.create()?;
         let certificate = tempfile::tempdir()?;
-        aqueduct_bench_tls::make_certificate(certificate.path())?;
+        aqueduct_transports::settings::make_certificate(certificate.path())?;
         eprintln!("{} measurements to make", all.len());
         in_parallel(&all, self.jobs.get(), |one| {
             let text = match self.measure(one, certificate.path()) {

@@ -95,7 +95,7 @@ pub(crate) fn run(wanted: &Wanted, out: &Path, jobs: usize) -> io::Result<()> {
     let (very_light, light): (Vec<_>, Vec<_>) =
         light.into_iter().partition(|it| it.load() <= VERY_LIGHT);
     let (records, certificate) = (Mutex::new(records), tempfile::tempdir()?);
-    aqueduct_bench_tls::make_certificate(certificate.path())?;
+    aqueduct_transports::settings::make_certificate(certificate.path())?;
     let failures = AtomicUsize::new(0);
     let work = |task: &Task| match measure(&task.work, &task.path.options(), certificate.path()) {
         Ok(metrics) => {

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use aqueduct_transports::duplex::Duplex;
 use serde::{Deserialize, Serialize};
 
-use crate::connection::{Connection, Handler};
 use crate::content::Checker;
 use crate::order::{Answer, Order};
-use crate::stack::{Stack, serve_both};
+use crate::stack::{Handler, Stack, serve_both};
 
 const READ: usize = 256 << 10;
 
@@ -57,7 +57,7 @@ pub(crate) fn run(at: SocketAddr, stack: Option<Stack>) -> io::Result<()> {
     }
 }
 
-fn serve(connection: &mut dyn Connection) -> io::Result<()> {
+fn serve(connection: &mut dyn Duplex) -> io::Result<()> {
     let (order, seed) = Order::read(connection)?;
     let mut buffer = vec![0; READ];
     let answer = match order {
@@ -100,7 +100,7 @@ fn serve(connection: &mut dyn Connection) -> io::Result<()> {
 }
 
 fn take(
-    connection: &mut dyn Connection,
+    connection: &mut dyn Duplex,
     checker: &mut Checker,
     buffer: &mut [u8],
 ) -> io::Result<usize> {

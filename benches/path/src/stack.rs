@@ -1,17 +1,26 @@
-//! The transports that are compared: their names, and how each connects and listens.
+//! The transports that are compared: their names, and how each is set up.
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::str::FromStr;
-use std::{fmt, io, thread};
+use std::{env, fmt, io, thread};
 
-use aqueduct::{Config, Congestion, Listener, Stream};
-use socket2::{Domain, Socket, Type};
+use aqueduct::{Config, Congestion};
+use aqueduct_transports::blocking::copying;
+use aqueduct_transports::duplex::{Duplex, DuplexPeer};
+use aqueduct_transports::kernel::Kernel;
+use aqueduct_transports::on_tokio::{Tcp, Tls};
+use aqueduct_transports::quic::{Quic, QuicControl};
+use aqueduct_transports::settings::Settings;
+use aqueduct_transports::stream::{Peer, Stream, Tasks};
 
-use crate::connection::{Connection, Handler};
-use crate::encrypted::{self, QuicControl};
-use crate::kcptun::Tuning;
+use crate::kcptun::{self, Tuning};
 
-const BACKLOG: i32 = 128;
+/// The environment variable that names the directory of the certificate.
+pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
+
+/// Serves one connection.
+pub(crate) type Handler = fn(Box<dyn Duplex>);
 
 /// A transport and its congestion control, written like `aqueduct:bbr` or `tcp:cubic`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,71 +120,75 @@ fn congestion(name: &str) -> Result<Congestion, String> {
 
 impl Stack {
     /// Opens a connection on a new socket.
-    pub(crate) fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Connection>> {
-        let tcp = |control| {
-            let socket = tcp_socket(to, control)?;
-            socket.connect(&to.into()).map(|()| TcpStream::from(socket))
-        };
-        Ok(match self {
-            Stack::Tcp { control } => Box::new(tcp(control)?),
-            Stack::Tls { control } => Box::new(encrypted::connect_tls(tcp(control)?)?),
-            Stack::Quic(control) => Box::new(encrypted::connect_quic(to, *control)?),
-            Stack::Kcptun(_) => Box::new(crate::kcptun::connect(to)?),
-            _ => Box::new(Stream::connect_with(to, &self.config()?)?),
-        })
+    pub(crate) fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Duplex>> {
+        match self {
+            Stack::Kcptun(_) => Ok(Box::new(kcptun::connect(to)?)),
+            _ => self.transport()?.open(to),
+        }
     }
 
     /// Calls `handler` on a new thread for each connection. Returns only on an error.
     pub(crate) fn serve(&self, at: SocketAddr, handler: Handler) -> io::Result<()> {
-        let listen = |control| {
-            let socket = tcp_socket(at, control)?;
-            socket.bind(&at.into())?;
-            socket.listen(BACKLOG).map(|()| TcpListener::from(socket))
-        };
-        match self {
-            Stack::Tcp { control } => serve_tcp(&listen(control)?, handler),
-            Stack::Tls { control } => encrypted::serve_tls(&listen(control)?, handler),
-            Stack::Quic(control) => encrypted::serve_quic(at, *control, handler),
-            Stack::Kcptun(_) => serve_tcp(&TcpListener::bind(at)?, handler),
-            _ => serve_aqueduct(&Listener::bind_with(at, &self.config()?)?, handler),
-        }
+        self.transport()?.serve(at, handler)
     }
 
-    pub(crate) fn config(&self) -> io::Result<Config> {
-        match self {
-            Stack::Aqueduct { control, tolerance } => Ok(Config::new()
-                .with_congestion(congestion(control).map_err(io::Error::other)?)
-                .with_loss_tolerance(*tolerance)),
-            Stack::WithoutFec => Ok(Config::new().with_fec(false)),
-            Stack::Secure => Ok(encrypted::settings()?.for_aqueduct()),
-            _ => Err(io::Error::other(format!("{self} is not aqueduct"))),
-        }
+    fn transport(&self) -> io::Result<Box<dyn Transport>> {
+        Ok(match self {
+            Stack::Aqueduct { control, tolerance } => {
+                let control = congestion(control).map_err(io::Error::other)?;
+                let config = Config::new().with_congestion(control);
+                Box::new(copying(config.with_loss_tolerance(*tolerance)))
+            }
+            Stack::WithoutFec => Box::new(copying(Config::new().with_fec(false))),
+            Stack::Secure => Box::new(copying(settings()?.for_aqueduct())),
+            Stack::Tcp { control } => Box::new(Kernel::new(control)),
+            Stack::Tls { control } => {
+                let tcp = Tcp::new(Tasks::tokio()?, Kernel::new(control));
+                Box::new(Tls::new(tcp, settings()?))
+            }
+            Stack::Quic(control) => {
+                Box::new(Quic::new(Tasks::tokio()?, settings()?)?.limited_by(*control))
+            }
+            Stack::Kcptun(_) => Box::new(Kernel::default()),
+        })
     }
 }
 
-fn tcp_socket(address: SocketAddr, control: &str) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    socket.set_tcp_congestion(control.as_bytes())?;
-    Ok(socket)
+fn settings() -> io::Result<Settings> {
+    let unset = || io::Error::other(format!("set {CERTIFICATE} to the certificate's directory"));
+    Settings::load(&PathBuf::from(env::var_os(CERTIFICATE).ok_or_else(unset)?))
 }
 
 /// Serves plaintext TCP and aqueduct on the same port number, with their default settings.
 pub(crate) fn serve_both(at: SocketAddr, handler: Handler) -> io::Result<()> {
-    let tcp = TcpListener::bind(at)?;
-    thread::spawn(move || serve_tcp(&tcp, handler));
-    serve_aqueduct(&Listener::bind(at)?, handler)
+    let (listener, _) = Kernel::default().listen(at)?;
+    thread::spawn(move || accept_all(&Kernel::default(), &listener, handler));
+    copying(Config::new()).serve(at, handler)
 }
 
-fn serve_tcp(listener: &TcpListener, handler: Handler) -> io::Result<()> {
-    loop {
-        let (stream, _) = listener.accept()?;
-        thread::spawn(move || handler(Box::new(stream)));
+/// A [`DuplexPeer`] of any type. Its streams start without `nodelay`, as an application's do.
+trait Transport {
+    fn open(&self, to: SocketAddr) -> io::Result<Box<dyn Duplex>>;
+    fn serve(&self, at: SocketAddr, handler: Handler) -> io::Result<()>;
+}
+
+impl<P: DuplexPeer> Transport for P {
+    fn open(&self, to: SocketAddr) -> io::Result<Box<dyn Duplex>> {
+        let stream = self.tasks().block_on(self.connect(to))?;
+        stream.allow_delay()?;
+        Ok(self.duplex(stream))
+    }
+
+    fn serve(&self, at: SocketAddr, handler: Handler) -> io::Result<()> {
+        accept_all(self, &self.listen(at)?.0, handler)
     }
 }
 
-fn serve_aqueduct(listener: &Listener, handler: Handler) -> io::Result<()> {
+fn accept_all<P: DuplexPeer>(peer: &P, listener: &P::Listener, handler: Handler) -> io::Result<()> {
     loop {
-        let (stream, _) = listener.accept()?;
-        thread::spawn(move || handler(Box::new(stream)));
+        let stream = peer.tasks().block_on(peer.accept(listener))?;
+        stream.allow_delay()?;
+        let connection = peer.duplex(stream);
+        thread::spawn(move || handler(connection));
     }
 }

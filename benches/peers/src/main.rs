@@ -25,7 +25,6 @@ mod peers;
 mod placement;
 mod run;
 mod scenarios;
-mod stream;
 mod system;
 
 use std::fs;

@@ -1,21 +1,18 @@
 //! The list of transports and configurations that are compared.
 
-mod aqueduct;
 mod bare_udp;
-mod kernel;
-mod on_tokio;
-mod quic;
-mod tls;
 
 use std::io;
 use std::path::Path;
 
-use ::aqueduct::congestion::Congestion;
-use ::aqueduct::{BusyPoll, Config};
-use aqueduct_bench_tls::{Settings, pinned_keys};
+use aqueduct::congestion::Congestion;
+use aqueduct::{BusyPoll, Config, EndpointConfig};
+use aqueduct_benchkit::bare_udp::BareUdp;
+use aqueduct_transports::settings::{Settings, pinned_keys};
+use aqueduct_transports::stream::{Peer, Tasks};
+use aqueduct_transports::{blocking, kernel, on_tokio, quic, tls};
 
 use crate::scenarios::{Scenario, Streams, Workloads};
-use aqueduct_benchkit::bare_udp::BareUdp;
 
 /// A transport in one configuration.
 pub(crate) struct Variant {
@@ -104,7 +101,7 @@ const TASK_LOADS: &[Scenario] = &[
 #[rustfmt::skip]
 pub(crate) const VARIANTS: &[Variant] = &[
     variant("kernel TCP, cubic", ALL, |_| streams(kernel::Kernel::new("cubic"))).under(THREAD_LOADS),
-    variant("tokio TCP", &[Scenario::Veth, Scenario::PingPong], |_| streams(on_tokio::Tcp::new()?)).under(TASK_LOADS),
+    variant("tokio TCP", &[Scenario::Veth, Scenario::PingPong], |_| streams(on_tokio::Tcp::new(Tasks::tokio()?, kernel::Kernel::new("cubic")))).under(TASK_LOADS),
     variant("kernel TCP, bbr", SINGLE, |_| streams(kernel::Kernel::new("bbr"))),
     variant("bare UDP", SINGLE, |_| boxed(BareUdp::default())),
     variant("bare UDP, CRC", BULK, |_| boxed(BareUdp { crc: true, ..BareUdp::default() })),
@@ -112,20 +109,20 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("bare UDP, CRC, copy, 64 KB", &[Scenario::Bulk], |_| boxed(BareUdp { crc: true, copy: true, whole: true, spin: false })),
     variant("the same, spinning", &[Scenario::Bulk], |_| boxed(BareUdp { crc: true, copy: true, whole: true, spin: true })),
     variant("bare UDP, spinning", SINGLE, |_| boxed(BareUdp { spin: true, ..BareUdp::default() })),
-    variant("aqueduct", ALL, |_| streams(aqueduct::copying(Config::new()))).under(THREAD_LOADS),
-    variant("aqueduct, stock", &[], |_| streams(aqueduct::on_stock_machine(Config::new()))).under(&[Scenario::Incast]),
-    variant("aqueduct, tokio", &[Scenario::Veth, Scenario::PingPong], |_| streams(on_tokio::Aqueduct::new(aqueduct::endpoint())?)).under(TASK_LOADS),
-    variant("aqueduct, tokio, stock", &[], |_| streams(on_tokio::Aqueduct::new(aqueduct::stock_endpoint())?)).under(TASK_LOADS),
-    variant("aqueduct, no spin", IN_TURN, |_| streams(aqueduct::copying(Config::new().with_busy_poll(BusyPoll::Off)))),
-    variant("aqueduct, Bytes", BULK, |_| streams(aqueduct::sharing(Config::new()))),
-    variant("aqueduct, BBR", BULK, |_| streams(aqueduct::copying(Config::new().with_congestion(Congestion::Bbr)))),
-    variant("aqueduct, one socket", SHARED, |_| streams(aqueduct::on_one_socket(Config::new())?)),
-    variant("aqueduct, secure", SECURE, |at| streams(aqueduct::copying(Settings::load(at)?.for_aqueduct()))),
-    variant("aqueduct, pinned keys", SECURE, |at| streams(aqueduct::copying(pinned_keys(at)?))),
+    variant("aqueduct", ALL, |_| streams(blocking::copying(Config::new()))).under(THREAD_LOADS),
+    variant("aqueduct, stock", &[], |_| streams(blocking::on_stock_machine(Config::new()))).under(&[Scenario::Incast]),
+    variant("aqueduct, tokio", &[Scenario::Veth, Scenario::PingPong], |_| aqueduct_on_tokio(blocking::endpoint())).under(TASK_LOADS),
+    variant("aqueduct, tokio, stock", &[], |_| aqueduct_on_tokio(blocking::stock_endpoint())).under(TASK_LOADS),
+    variant("aqueduct, no spin", IN_TURN, |_| streams(blocking::copying(Config::new().with_busy_poll(BusyPoll::Off)))),
+    variant("aqueduct, Bytes", BULK, |_| streams(blocking::sharing(Config::new()))),
+    variant("aqueduct, BBR", BULK, |_| streams(blocking::copying(Config::new().with_congestion(Congestion::Bbr)))),
+    variant("aqueduct, one socket", SHARED, |_| streams(blocking::on_one_socket(Config::new())?)),
+    variant("aqueduct, secure", SECURE, |at| streams(blocking::copying(Settings::load(at)?.for_aqueduct()))),
+    variant("aqueduct, pinned keys", SECURE, |at| streams(blocking::copying(pinned_keys(at)?))),
     variant("rustls over TCP", SECURE, |at| streams(tls::Tls::new(Settings::load(at)?))),
     variant("rustls over TCP, resumed", &[Scenario::Connects], |at| streams(tls::Tls::new(Settings::load_resuming(at)?))),
-    variant("quinn", ALL, |at| streams(quic::Quic::with_threads(at)?)).under(&[Scenario::Echo64, Scenario::Echo1000]),
-    variant("quinn, one thread", IN_TURN, |at| streams(quic::Quic::on_one_thread(at)?)),
+    variant("quinn", ALL, |at| streams(quic::Quic::new(Tasks::tokio()?, Settings::load(at)?)?)).under(&[Scenario::Echo64, Scenario::Echo1000]),
+    variant("quinn, one thread", IN_TURN, |at| streams(quic::Quic::new(Tasks::tokio_on_one_thread()?, Settings::load(at)?)?)),
 ];
 
 const fn variant(name: &'static str, scenarios: &'static [Scenario], make: Make) -> Variant {
@@ -137,7 +134,12 @@ const fn variant(name: &'static str, scenarios: &'static [Scenario], make: Make)
     }
 }
 
-fn streams(peer: impl crate::stream::Peer) -> io::Result<Box<dyn Workloads>> {
+fn aqueduct_on_tokio(endpoint: EndpointConfig) -> io::Result<Box<dyn Workloads>> {
+    let config = Config::new().with_nodelay(true);
+    streams(on_tokio::Aqueduct::new(Tasks::tokio()?, config, endpoint))
+}
+
+fn streams(peer: impl Peer) -> io::Result<Box<dyn Workloads>> {
     boxed(Streams::new(peer))
 }
 

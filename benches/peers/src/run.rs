@@ -28,7 +28,7 @@ pub(crate) fn run(options: &Options, records: &mut Records) -> io::Result<Vec<St
     let mut failures = Vec::new();
     system::raise_file_limit()?;
     let certificate = tempfile::tempdir()?;
-    aqueduct_bench_tls::make_certificate(certificate.path())?;
+    aqueduct_transports::settings::make_certificate(certificate.path())?;
     for &scenario in &options.scenarios() {
         let veth = match scenario.uses_veth().then(Veth::new).transpose() {
             Ok(veth) => veth,

@@ -20,9 +20,10 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use aqueduct_transports::stream::{Buffer, Peer, READ_MAX, Stream, Tasks, read_exact};
+
 use self::requests::Protocol;
 use crate::pattern::Pattern;
-use crate::stream::{Buffer, Peer, READ_MAX, Stream, Tasks, read_exact};
 use crate::system;
 
 /// A workload to measure.

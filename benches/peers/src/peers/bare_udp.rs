@@ -12,7 +12,7 @@ use crate::system::{self, now};
 
 impl Workloads for BareUdp {
     fn serve(&self, scenario: Scenario, at: SocketAddr, _: &Amount) -> io::Result<()> {
-        let socket = aqueduct_bench_tls::udp_socket(at)?;
+        let socket = aqueduct_transports::settings::udp_socket(at)?;
         let address = socket.local_addr()?;
         let socket = Socket::new(socket, self.spin)?;
         system::announce(address)?;
@@ -28,7 +28,7 @@ impl Workloads for BareUdp {
         server: SocketAddr,
         amount: &Amount,
     ) -> io::Result<Figures> {
-        let socket = aqueduct_bench_tls::udp_socket((Ipv4Addr::UNSPECIFIED, 0).into())?;
+        let socket = aqueduct_transports::settings::udp_socket((Ipv4Addr::UNSPECIFIED, 0).into())?;
         let socket = Socket::new(socket, self.spin)?.connect(server)?;
         match scenario {
             Scenario::Bulk | Scenario::Veth => transfer(*self, socket, amount.time()),

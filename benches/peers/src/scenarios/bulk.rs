@@ -9,13 +9,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_transports::stream::{
+    Buffer, Peer, READ_MAX, Stream, read_exact, read_numbers, wait_for_close, write_numbers,
+};
 use bytes::Bytes;
 
 use super::{Figures, figures, request, wide, wrong};
 use crate::pattern::Pattern;
-use crate::stream::{
-    Buffer, Peer, READ_MAX, Stream, read_exact, read_numbers, wait_for_close, write_numbers,
-};
 use crate::system::{self, nanos, now};
 
 const WRITE: usize = 64 << 10;

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_transports::stream::{Buffer, Peer, Stream, read_exact, wait_for_close};
 use bytes::Bytes;
 
 use super::{Figures, at_once, figures, request, wrong};
-use crate::stream::{Buffer, Peer, Stream, read_exact, wait_for_close};
 use crate::system::now;
 
 /// The number of concurrent connections in `connects-64`.

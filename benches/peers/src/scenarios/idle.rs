@@ -8,12 +8,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_transports::stream::{
+    Buffer, Peer, Stream, read_exact, read_numbers, wait_for_close, write_numbers,
+};
 use bytes::Bytes;
 
 use super::{Figures, Served, figures, pause, request};
-use crate::stream::{
-    Buffer, Peer, Stream, read_exact, read_numbers, wait_for_close, write_numbers,
-};
 use crate::system::{self, nanos};
 
 /// The delay before measuring, so that delayed ACKs and the release of buffers are not counted.

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_benchkit::peer::Running;
+use aqueduct_transports::stream::{Peer, Stream, write_numbers};
 use bytes::Bytes;
 
 use super::many::{WRITE, counts, jain};
 use super::usage::Meter;
 use super::{Amount, Figures, figures, pause, request, wide};
 use crate::pattern::Pattern;
-use crate::stream::{Peer, Stream, write_numbers};
 use crate::system::{now, processor_time};
 
 pub(super) fn run<P: Peer>(

@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use aqueduct_transports::stream::{Buffer, Peer, READ_MAX, Stream, read_numbers, write_numbers};
 use bytes::Bytes;
 
 use super::{Figures, Served, figures, pause, request, wide, wrong};
 use crate::pattern::Pattern;
-use crate::stream::{Buffer, Peer, READ_MAX, Stream, read_numbers, write_numbers};
 use crate::system::{nanos, now};
 
 pub(super) const WRITE: usize = 64 << 10;

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_transports::stream::{Buffer, Peer, Stream, read_exact};
 use bytes::Bytes;
 
 use super::{Figures, figures, request, wrong};
 use crate::pattern::Pattern;
-use crate::stream::{Buffer, Peer, Stream, read_exact};
 use crate::system::now;
 
 pub(crate) const MESSAGE: usize = 64;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use aqueduct_transports::stream::{Buffer, Peer, Stream};
 use axum::Router;
 use axum::routing::get;
 use bytes::Bytes;
@@ -15,7 +16,6 @@ use bytes::Bytes;
 use super::usage::{Meter, Usage};
 use super::{Figures, figures, pause, request, wrong};
 use crate::pattern::Pattern;
-use crate::stream::{Buffer, Peer, Stream};
 use crate::system::now;
 
 /// The size of a request under full load.

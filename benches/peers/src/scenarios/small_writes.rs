@@ -5,12 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_transports::stream::{
+    Buffer, Peer, READ_MAX, Stream, read_numbers, wait_for_close, write_numbers,
+};
 use bytes::Bytes;
 
 use super::usage::Meter;
 use super::{Figures, figures, request, wide, wrong};
 use crate::pattern::Pattern;
-use crate::stream::{Buffer, Peer, READ_MAX, Stream, read_numbers, wait_for_close, write_numbers};
 
 const WRITE: usize = 20;
 /// The number of writes per millisecond of the requested duration.

@@ -3,10 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 
+use aqueduct_transports::stream::{Buffer, Peer, Stream, read_numbers, write_numbers};
 use bytes::Bytes;
 
 use super::request;
-use crate::stream::{Buffer, Peer, Stream, read_numbers, write_numbers};
 use crate::system::{self, nanos};
 
 /// The CPU time of both processes so far, and the server's resident memory.

@@ -1,10 +1,13 @@
-//! The requests of the clients, and the CPU quota of the server.
+//! The echo server, the requests of its clients, and the CPU quota of the server.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Child;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use aqueduct_benchkit::peer::announce;
 use aqueduct_benchkit::statistics::{per_second, percentile};
+use aqueduct_transports::stream::{Io, TokioPeer};
 use nix::sys::signal::{Signal, kill};
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
@@ -13,8 +16,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
 
-use crate::transports::{Client, MESSAGE, Stream};
-
+/// The server's address. In the namespace of a run, all of 10.0.0.0/8 is local.
+pub(crate) const SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2)), 7000);
+/// The size in bytes of a request and of its response.
+const MESSAGE: usize = 256;
 const RUN: Duration = Duration::from_secs(8);
 /// The clients start one by one within this time.
 const RAMP: Duration = Duration::from_secs(1);
@@ -33,12 +38,40 @@ pub(crate) struct Figures {
     pub(crate) failed_clients: u64,
 }
 
+/// Echoes the requests of all clients. Returns only on an error.
+pub(crate) fn serve<P: TokioPeer>(peer: &P) -> io::Result<()> {
+    let (listener, address) = peer.listen(SERVER)?;
+    announce(address)?;
+    peer.tasks().block_on(async {
+        loop {
+            tokio::spawn(echo(P::into_io(peer.accept(&listener).await?)));
+        }
+    })
+}
+
+async fn echo(mut stream: impl Io) -> io::Result<()> {
+    let mut message = [0; MESSAGE];
+    loop {
+        stream.read_exact(&mut message).await?;
+        stream.write_all(&message).await?;
+        stream.flush().await?;
+    }
+}
+
 /// Opens `count` connections, and then keeps them busy while the server is throttled.
-pub(crate) async fn measure(client: &Client, count: u16, server: &Child) -> io::Result<Figures> {
+pub(crate) async fn measure<P: TokioPeer>(
+    peer: &P,
+    count: u16,
+    server: &Child,
+) -> io::Result<Figures> {
     let (began, mut streams) = (Instant::now(), Vec::new());
     for index in 0..count {
+        // Each client has a /24 network of its own.
+        let [high, low] = index.to_be_bytes();
+        let local = SocketAddr::from(([10, high, low, 1], 0));
+        let stream = P::into_io(peer.connect_from(local, SERVER).await?);
         // The stream stays open, because its close would add to the load of the other clients.
-        let stream = Box::leak(client.connect(index).await?);
+        let stream = Box::leak(Box::new(stream));
         request(stream, 0).await?;
         streams.push(stream);
     }
@@ -76,7 +109,7 @@ pub(crate) async fn measure(client: &Client, count: u16, server: &Child) -> io::
 
 /// Returns the number of responses before `end`, and the time of the slowest request.
 async fn keep_busy(
-    stream: &mut dyn Stream,
+    stream: &mut impl Io,
     mut due: Instant,
     end: Instant,
 ) -> io::Result<(u64, Duration)> {
@@ -91,7 +124,7 @@ async fn keep_busy(
     Ok((count, slowest))
 }
 
-async fn request(stream: &mut dyn Stream, byte: u8) -> io::Result<()> {
+async fn request(stream: &mut impl Io, byte: u8) -> io::Result<()> {
     let mut response = [0; MESSAGE];
     stream.write_all(&[byte; MESSAGE]).await?;
     stream.flush().await?;

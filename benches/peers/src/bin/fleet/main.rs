@@ -5,30 +5,40 @@
 //! 16,000 descriptors, and a `net.core.rmem_max` of 4 MiB.
 
 mod load;
-mod transports;
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, fs, io};
 
-use aqueduct_bench_tls::{SOCKET_BUFFER, Settings, make_certificate};
+use aqueduct::EndpointConfig;
 use aqueduct_benchkit::peer::Running;
 use aqueduct_benchkit::records::Output;
 use aqueduct_benchkit::summary::summary;
+use aqueduct_transports::blocking::STOCK_BUFFER;
+use aqueduct_transports::kernel::Kernel;
+use aqueduct_transports::on_tokio::{Aqueduct, Tcp, Tls};
+use aqueduct_transports::quic::Quic;
+use aqueduct_transports::settings::{SOCKET_BUFFER, Settings, make_certificate};
+use aqueduct_transports::stream::{Tasks, TokioPeer};
 use clap::Parser;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
-use load::Figures;
-use transports::{Client, SERVER, Transport};
+use load::{Figures, SERVER};
 
-/// The default `net.core.rmem_max` of most Linux distributions.
-const USUAL_BUFFER: usize = 212_992;
+/// A transport, and the size in bytes of the socket buffer that its server requests.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Transport {
+    Aqueduct(usize),
+    Quinn(usize),
+    Tls,
+}
+
 const TRANSPORTS: [(&str, Transport); 5] = [
-    ("aqueduct, usual buffer", Transport::Aqueduct(USUAL_BUFFER)),
+    ("aqueduct, usual buffer", Transport::Aqueduct(STOCK_BUFFER)),
     ("aqueduct, 4 MiB", Transport::Aqueduct(SOCKET_BUFFER)),
-    ("quinn, usual buffer", Transport::Quinn(USUAL_BUFFER)),
+    ("quinn, usual buffer", Transport::Quinn(STOCK_BUFFER)),
     ("quinn, 4 MiB", Transport::Quinn(SOCKET_BUFFER)),
     ("TLS on TCP", Transport::Tls),
 ];
@@ -67,17 +77,35 @@ fn main() -> io::Result<()> {
     };
     let run: Run = serde_json::from_str(json)?;
     let settings = Settings::load(&run.keys)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    if arguments.serve {
-        return runtime.block_on(run.transport.serve(settings));
+    let tasks = Tasks::tokio_on_one_thread()?;
+    let clients = (!arguments.serve).then_some(run.clients);
+    match run.transport {
+        Transport::Aqueduct(buffer) => {
+            let endpoint = EndpointConfig::new().with_socket_buffer(buffer);
+            let peer = Aqueduct::new(tasks, settings.for_aqueduct(), endpoint);
+            run_side(&peer, clients, json)
+        }
+        Transport::Quinn(buffer) => {
+            let peer = Quic::new(tasks, settings)?.with_listener_buffer(buffer);
+            run_side(&peer, clients, json)
+        }
+        Transport::Tls => {
+            let peer = Tls::new(Tcp::new(tasks, Kernel::default()), settings);
+            run_side(&peer, clients, json)
+        }
     }
+}
+
+/// Runs this many `clients` of the run that `json` describes, or with `None` its server.
+fn run_side(peer: &impl TokioPeer, clients: Option<u16>, json: &str) -> io::Result<()> {
+    let Some(clients) = clients else {
+        return load::serve(peer);
+    };
     let mut command = Command::new(env::current_exe()?);
     let mut server = start(command.args(["--serve", "--run", json]))?;
     server.first_line(TIMEOUT)?;
-    let client = Client::new(run.transport, settings)?;
-    let figures = runtime.block_on(load::measure(&client, run.clients, &server.0))?;
+    let measurement = load::measure(peer, clients, &server.0);
+    let figures = peer.tasks().block_on(measurement)?;
     println!("{}", serde_json::to_string(&figures)?);
     // Closing thousands of endpoints is slow, so wait to be killed.
     io::stdin().read_line(&mut String::new()).map(drop)

@@ -1,34 +1,34 @@
-//! rustls over kernel TCP.
+//! rustls over kernel TCP, with blocking calls.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::ops::DerefMut;
 
-use aqueduct_bench_tls::Settings;
 use bytes::Bytes;
 use rustls::{ClientConnection, ConnectionCommon, ServerConnection, SideData, StreamOwned};
 
-use super::kernel::Kernel;
+use crate::kernel::Kernel;
+use crate::settings::Settings;
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
-pub(crate) struct Tls {
+pub struct Tls {
     kernel: Kernel,
     settings: Settings,
 }
 
 impl Tls {
-    pub(crate) fn new(settings: Settings) -> Tls {
+    pub fn new(settings: Settings) -> Tls {
         let kernel = Kernel::new("cubic");
         Tls { kernel, settings }
     }
 }
 
 /// A client or server TLS stream.
-pub(crate) trait Duplex: Read + Write + Send {}
+pub trait TlsStream: Read + Write + Send {}
 
-impl<T: Read + Write + Send> Duplex for T {}
+impl<T: Read + Write + Send> TlsStream for T {}
 
-fn secured<C, S>(mut tls: C, mut tcp: TcpStream) -> io::Result<Box<dyn Duplex>>
+fn secured<C, S>(mut tls: C, mut tcp: TcpStream) -> io::Result<Box<dyn TlsStream>>
 where
     C: DerefMut<Target = ConnectionCommon<S>> + Send + 'static,
     S: SideData + 'static,
@@ -39,7 +39,7 @@ where
 
 impl Peer for Tls {
     type Listener = TcpListener;
-    type Stream = Box<dyn Duplex>;
+    type Stream = Box<dyn TlsStream>;
 
     fn listen(&self, at: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
         self.kernel.listen(at)
@@ -63,7 +63,7 @@ impl Peer for Tls {
     }
 }
 
-impl Stream for Box<dyn Duplex> {
+impl Stream for Box<dyn TlsStream> {
     async fn read<'b>(&mut self, into: &'b mut Buffer, max: usize) -> io::Result<&'b [u8]> {
         match Read::read(self, &mut into.space[..max]) {
             // The benchmark drops its streams without a TLS close_notify alert, so treat this error

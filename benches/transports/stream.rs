@@ -8,19 +8,21 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::thread;
 
 use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::{Builder, Runtime};
 
 /// The maximum size of one read.
-pub(crate) const READ_MAX: usize = 256 << 10;
+pub const READ_MAX: usize = 256 << 10;
 /// The stack size of a connection's thread. It is small because there can be a thousand of them.
 const STACK: usize = 256 << 10;
 
 /// A stream transport.
-pub(crate) trait Peer: Send + Sync + 'static {
+pub trait Peer: Send + Sync + 'static {
     type Listener: Send + Sync + 'static;
     type Stream: Stream;
 
@@ -44,8 +46,25 @@ pub(crate) trait Peer: Send + Sync + 'static {
     }
 }
 
+/// A transport on tokio whose clients can stand for separate hosts.
+pub trait TokioPeer: Peer {
+    /// Connects from a new socket at the address `local`, which shares nothing with other connections.
+    fn connect_from(
+        &self,
+        local: SocketAddr,
+        server: SocketAddr,
+    ) -> impl Future<Output = io::Result<Self::Stream>>;
+    /// Returns the stream with tokio's own traits.
+    fn into_io(stream: Self::Stream) -> impl Io;
+}
+
+/// A stream that implements tokio's traits.
+pub trait Io: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Io for T {}
+
 /// A connection, which is closed on drop.
-pub(crate) trait Stream: Send + 'static {
+pub trait Stream: Send + 'static {
     /// Reads up to `max` bytes into the buffer and returns them. An empty slice means end of
     /// stream.
     fn read<'b>(
@@ -67,14 +86,14 @@ pub(crate) trait Stream: Send + 'static {
 
 /// The destination of a read. A transport either copies the data into the field `space`, or stores
 /// its own buffer in the field `bytes` without copying.
-pub(crate) struct Buffer {
-    pub(crate) space: Box<[u8]>,
-    pub(crate) bytes: Bytes,
+pub struct Buffer {
+    pub space: Box<[u8]>,
+    pub bytes: Bytes,
 }
 
 impl Buffer {
     /// Creates a buffer for reads of up to `max` bytes.
-    pub(crate) fn new(max: usize) -> Buffer {
+    pub fn new(max: usize) -> Buffer {
         Buffer {
             space: vec![0; max].into(),
             bytes: Bytes::new(),
@@ -87,7 +106,7 @@ impl Buffer {
 /// # Errors
 ///
 /// Fails on a stream error or an early end of stream.
-pub(crate) async fn read_exact(
+pub async fn read_exact(
     stream: &mut impl Stream,
     buffer: &mut Buffer,
     target: &mut [u8],
@@ -110,7 +129,7 @@ pub(crate) async fn read_exact(
 /// # Errors
 ///
 /// As [`read_exact`].
-pub(crate) async fn read_numbers<const N: usize>(
+pub async fn read_numbers<const N: usize>(
     stream: &mut impl Stream,
     buffer: &mut Buffer,
 ) -> io::Result<[u64; N]> {
@@ -128,7 +147,7 @@ pub(crate) async fn read_numbers<const N: usize>(
 /// # Errors
 ///
 /// Fails on a stream error.
-pub(crate) async fn write_numbers(stream: &mut impl Stream, numbers: &[u64]) -> io::Result<()> {
+pub async fn write_numbers(stream: &mut impl Stream, numbers: &[u64]) -> io::Result<()> {
     let bytes: Vec<u8> = numbers.iter().flat_map(|one| one.to_be_bytes()).collect();
     stream.write(bytes.into()).await
 }
@@ -138,24 +157,22 @@ pub(crate) async fn write_numbers(stream: &mut impl Stream, numbers: &[u64]) -> 
 /// # Errors
 ///
 /// Fails on a stream error.
-pub(crate) async fn wait_for_close(
-    stream: &mut impl Stream,
-    buffer: &mut Buffer,
-) -> io::Result<()> {
+pub async fn wait_for_close(stream: &mut impl Stream, buffer: &mut Buffer) -> io::Result<()> {
     while !stream.read(buffer, 1).await?.is_empty() {}
     Ok(())
 }
 
 /// The executor for a transport's tasks.
-pub(crate) enum Tasks {
+#[derive(Clone)]
+pub enum Tasks {
     /// Runs each task on its own thread.
     Threads,
     /// Runs tasks on a tokio runtime.
-    Tokio(Runtime),
+    Tokio(Arc<Runtime>),
 }
 
 /// A handle to a running task.
-pub(crate) enum Task<T> {
+pub enum Task<T> {
     Thread(thread::JoinHandle<T>),
     Tokio(tokio::task::JoinHandle<T>),
 }
@@ -166,9 +183,9 @@ impl Tasks {
     /// # Errors
     ///
     /// Fails if the runtime cannot be started.
-    pub(crate) fn tokio() -> io::Result<Tasks> {
+    pub fn tokio() -> io::Result<Tasks> {
         Ok(Tasks::Tokio(
-            Builder::new_multi_thread().enable_all().build()?,
+            Builder::new_multi_thread().enable_all().build()?.into(),
         ))
     }
 
@@ -177,14 +194,14 @@ impl Tasks {
     /// # Errors
     ///
     /// Fails if the runtime cannot be started.
-    pub(crate) fn tokio_on_one_thread() -> io::Result<Tasks> {
+    pub fn tokio_on_one_thread() -> io::Result<Tasks> {
         Ok(Tasks::Tokio(
-            Builder::new_current_thread().enable_all().build()?,
+            Builder::new_current_thread().enable_all().build()?.into(),
         ))
     }
 
     /// Calls `act` in the runtime's context, which creating a tokio socket requires.
-    pub(crate) fn inside<T>(&self, act: impl FnOnce() -> T) -> T {
+    pub fn inside<T>(&self, act: impl FnOnce() -> T) -> T {
         match self {
             Tasks::Threads => act(),
             Tasks::Tokio(runtime) => {
@@ -195,7 +212,7 @@ impl Tasks {
     }
 
     /// Starts a task.
-    pub(crate) fn start<T: Send + 'static>(
+    pub fn start<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<Task<T>> {
@@ -213,7 +230,7 @@ impl Tasks {
     /// # Panics
     ///
     /// If the task panicked.
-    pub(crate) fn join<T>(&self, task: Task<T>) -> T {
+    pub fn join<T>(&self, task: Task<T>) -> T {
         match (self, task) {
             (_, Task::Thread(thread)) => thread.join().expect("the task does not panic"),
             (Tasks::Tokio(runtime), Task::Tokio(task)) => {
@@ -225,12 +242,20 @@ impl Tasks {
         }
     }
 
+    /// Runs `work` to completion on this thread.
+    pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        match self {
+            Tasks::Threads => finish(work),
+            Tasks::Tokio(runtime) => runtime.block_on(work),
+        }
+    }
+
     /// Runs `work` to completion, on this thread for a blocking transport and otherwise as a task.
     ///
     /// # Errors
     ///
     /// Returns the error of `work`.
-    pub(crate) fn run<T: Send + 'static>(
+    pub fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = io::Result<T>> + Send + 'static,
     ) -> io::Result<T> {

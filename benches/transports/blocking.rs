@@ -6,25 +6,26 @@ use std::net::{Ipv4Addr, SocketAddr};
 use aqueduct::{Config, Endpoint, EndpointConfig, Listener, Stream as Connection};
 use bytes::{Buf, Bytes};
 
+use crate::duplex::{Duplex, DuplexPeer};
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
 /// A backlog large enough for a thousand clients that connect at once.
 const BACKLOG: usize = 4_096;
 /// The default `net.core.rmem_max` of most Linux distributions.
-const STOCK_BUFFER: usize = 212_992;
+pub const STOCK_BUFFER: usize = 212_992;
 
 /// Returns the listener's configuration, with the largest socket buffer that this machine allows.
-pub(crate) fn endpoint() -> EndpointConfig {
+pub fn endpoint() -> EndpointConfig {
     EndpointConfig::new().with_backlog(BACKLOG)
 }
 
 /// Returns the listener's configuration, with the socket buffer that an untuned machine allows.
-pub(crate) fn stock_endpoint() -> EndpointConfig {
+pub fn stock_endpoint() -> EndpointConfig {
     endpoint().with_socket_buffer(STOCK_BUFFER)
 }
 
 /// One configuration of aqueduct's blocking API.
-pub(crate) struct Aqueduct {
+pub struct Aqueduct {
     config: Config,
     endpoint: EndpointConfig,
     /// Whether to use `read_bytes` and `write_bytes` instead of `read` and `write`.
@@ -34,7 +35,7 @@ pub(crate) struct Aqueduct {
 }
 
 /// Returns a variant that uses `read` and `write`, like `TcpStream`.
-pub(crate) fn copying(config: Config) -> Aqueduct {
+pub fn copying(config: Config) -> Aqueduct {
     Aqueduct {
         config,
         endpoint: endpoint(),
@@ -44,7 +45,7 @@ pub(crate) fn copying(config: Config) -> Aqueduct {
 }
 
 /// Like [`copying`], but limits the listener to the socket buffer of an untuned machine.
-pub(crate) fn on_stock_machine(config: Config) -> Aqueduct {
+pub fn on_stock_machine(config: Config) -> Aqueduct {
     Aqueduct {
         endpoint: stock_endpoint(),
         ..copying(config)
@@ -52,7 +53,7 @@ pub(crate) fn on_stock_machine(config: Config) -> Aqueduct {
 }
 
 /// Returns a variant that uses `read_bytes` and `write_bytes`.
-pub(crate) fn sharing(config: Config) -> Aqueduct {
+pub fn sharing(config: Config) -> Aqueduct {
     Aqueduct {
         shares: true,
         ..copying(config)
@@ -64,7 +65,7 @@ pub(crate) fn sharing(config: Config) -> Aqueduct {
 /// # Errors
 ///
 /// Fails if the socket cannot be bound.
-pub(crate) fn on_one_socket(config: Config) -> io::Result<Aqueduct> {
+pub fn on_one_socket(config: Config) -> io::Result<Aqueduct> {
     let client = Endpoint::builder()
         .config(config.clone())
         .bind((Ipv4Addr::UNSPECIFIED, 0))?;
@@ -114,8 +115,14 @@ impl Peer for Aqueduct {
     }
 }
 
+impl DuplexPeer for Aqueduct {
+    fn duplex(&self, stream: Self::Stream) -> Box<dyn Duplex> {
+        Box::new(stream.connection)
+    }
+}
+
 /// A stream, with a flag that selects the zero-copy `read_bytes` and `write_bytes` methods.
-pub(crate) struct Shared {
+pub struct Shared {
     connection: Connection,
     shares: bool,
 }

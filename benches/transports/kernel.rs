@@ -7,29 +7,33 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use bytes::Bytes;
 use socket2::{Domain, Socket, Type};
 
+use crate::duplex::{Duplex, DuplexPeer};
 use crate::stream::{Buffer, Peer, Stream, Tasks};
 
 /// The accept backlog. The standard library would request only 128.
 const BACKLOG: i32 = 4_096;
 
-/// Kernel TCP with the named congestion control algorithm.
-pub(crate) struct Kernel(&'static str);
+/// Kernel TCP with the named congestion control algorithm, or by default with the system's.
+#[derive(Default)]
+pub struct Kernel(Option<String>);
 
 /// Returns the congestion control algorithms that this kernel offers, separated by spaces.
-pub(crate) fn algorithms() -> String {
+pub fn algorithms() -> String {
     fs::read_to_string("/proc/sys/net/ipv4/tcp_available_congestion_control").unwrap_or_default()
 }
 
 impl Kernel {
-    pub(crate) fn new(algorithm: &'static str) -> Kernel {
-        Kernel(algorithm)
+    pub fn new(algorithm: &str) -> Kernel {
+        Kernel(Some(algorithm.into()))
     }
 
     /// Creates a socket, and selects the congestion control algorithm before the handshake.
     /// Selecting it later would leave BBR's pacing enabled on systems where BBR is the default.
-    pub(super) fn socket(&self, address: SocketAddr) -> io::Result<Socket> {
+    pub(crate) fn socket(&self, address: SocketAddr) -> io::Result<Socket> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-        socket.set_tcp_congestion(self.0.as_bytes())?;
+        if let Some(algorithm) = &self.0 {
+            socket.set_tcp_congestion(algorithm.as_bytes())?;
+        }
         socket.set_tcp_nodelay(true)?;
         Ok(socket)
     }
@@ -61,6 +65,12 @@ impl Peer for Kernel {
 
     fn tasks(&self) -> &Tasks {
         &Tasks::Threads
+    }
+}
+
+impl DuplexPeer for Kernel {
+    fn duplex(&self, stream: Self::Stream) -> Box<dyn Duplex> {
+        Box::new(stream)
     }
 }
 

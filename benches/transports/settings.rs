@@ -147,19 +147,3 @@ pub fn udp_socket(at: SocketAddr) -> io::Result<UdpSocket> {
     socket.set_nonblocking(true)?;
     Ok(socket)
 }
-
-/// Binds a quinn endpoint on a [`udp_socket`]. Must be called within a tokio runtime.
-///
-/// # Errors
-///
-/// Fails if the address cannot be bound.
-pub fn quinn_endpoint(
-    at: SocketAddr,
-    server: Option<quinn::ServerConfig>,
-) -> io::Result<quinn::Endpoint> {
-    let (config, runtime) = (
-        quinn::EndpointConfig::default(),
-        Arc::new(quinn::TokioRuntime),
-    );
-    quinn::Endpoint::new(config, server, udp_socket(at)?, runtime)
-}
