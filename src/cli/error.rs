@@ -25,7 +25,7 @@ Exit codes:
   7    cannot connect, or a key was refused
   8    the connection was lost
   9    a digest does not match
-  10   the receiver refused a file
+  10   the receiver refused a file, or the peer reported a failure of its own
   11   the peer uses another protocol
   130  interrupted
 

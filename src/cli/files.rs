@@ -159,7 +159,8 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
     // Standard input cannot be resumed.
     let failure = result.as_ref().err().filter(|_| !has_stdin);
     if failure.is_some_and(Failure::may_resume) {
-        log("to continue, repeat the command with --resume");
+        // The protocol does not tell a sender where its files go.
+        log("to continue, repeat the command with --resume, unless the receiver uses --stdout");
     } else if !options.resume && failure.is_some_and(Failure::is_existing_file) {
         log(
             "with --resume, files that the receiver already has are accepted if they are identical",
@@ -217,9 +218,17 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
             }
         },
     };
-    let result = receiver.serve(listeners, &clients, options.once || options.stdout, report);
+    let once = options.once || options.stdout;
+    let result = receiver.serve(listeners, &clients, once, report);
     transport::drain(DRAIN);
-    Ok(result?)
+    match result {
+        // A signal is the normal end of a server. Each transfer that it cut short has its own line.
+        Err(Failure::Interrupted) if !once => {
+            log("stopped");
+            Err(Error::new(Code::Interrupted, ""))
+        }
+        result => Ok(result?),
+    }
 }
 
 fn interrupt() -> Result<Interrupt, Error> {

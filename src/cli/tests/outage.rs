@@ -267,6 +267,18 @@ fn sender_reports_an_interrupted_receiver_at_once() {
 }
 
 #[test]
+fn stopping_an_idle_receiver_is_an_error_only_if_it_awaits_one_transfer() {
+    let sandbox = Sandbox::new();
+    let stop = |flags| {
+        let (receiver, _) = sandbox.serve(&format!("receive 127.0.0.1:0 {flags} {SERVER}"));
+        receiver.signal("TERM");
+        receiver.finish()
+    };
+    stop("--into inbox").expect_without(130, "error");
+    stop("--stdout").expect(130, "error: interrupted");
+}
+
+#[test]
 fn revoked_key_is_no_connect_error() {
     let sandbox = Sandbox::new();
     let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
