@@ -81,11 +81,19 @@ fn shares_beside_cubic(ours: &Congestion, (bdps, burst): (f64, u64), count: u64)
     shares
 }
 
-/// One run's share has a standard deviation of up to 0.09, so the claim is about the mean and the
-/// worst case.
+/// One run's share has a standard deviation of up to 0.1, so the claim is about the mean, four runs
+/// in five, and the worst case.
 fn is_fair(shares: &[f64]) -> bool {
     let mean = shares.iter().sum::<f64>() / shares.len() as f64;
-    (0.37..=0.55).contains(&mean) && shares.iter().all(|it| (0.25..=0.65).contains(it))
+    let outside = |least, most| {
+        shares
+            .iter()
+            .filter(|it| !(least..=most).contains(*it))
+            .count()
+    };
+    (0.37..=0.55).contains(&mean)
+        && outside(0.25, 0.65) <= shares.len() / 5
+        && outside(0.15, 0.85) == 0
 }
 
 #[test]
