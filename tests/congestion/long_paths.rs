@@ -136,25 +136,21 @@ fn misleading_paths_cost_no_time_and_few_bytes() {
     }
 }
 
+/// Retransmissions with the whole window of Startup would raise this to 2.4 bytes per byte.
 #[test]
-fn empty_token_bucket_wastes_little_more_than_with_fixed_growth() {
-    let [ours, named] = [Congestion::Auto, Congestion::Bbr].map(|congestion| {
-        let sent = [300_000, 500_000, 700_000].map(|bucket| {
-            let mut path = Path::new(seed(1), link(50, ms(200)));
-            let policer = Bottleneck::new()
-                .rate_bits(mbit(50))
-                .policer(mbit(4), bucket);
-            let policed = Link::new()
-                .delay(ms(100))
-                .through(path.sim.add_bottleneck(policer));
-            path.sim.link_one_way(path.server, path.client, policed);
-            let config = Config::new().with_congestion(congestion.clone());
-            path.download([Config::new(), config], 2_000_000);
-            path.sim.link_stats(path.server, path.client).entered_bytes
-        });
-        sent.iter().sum::<u64>()
+fn empty_token_bucket_is_not_overrun_twice() {
+    let sent = [500_000, 600_000, 700_000].map(|bucket| {
+        let link = Link::new().delay(ms(100)).mtu(1_472);
+        let mut path = Path::new(seed(1), link.clone());
+        let policer = Bottleneck::new()
+            .rate_bits(mbit(50))
+            .policer(mbit(4), bucket);
+        let policed = link.through(path.sim.add_bottleneck(policer));
+        path.sim.link_one_way(path.server, path.client, policed);
+        path.download(plaintext(), 2_000_000);
+        path.sim.link_stats(path.server, path.client).entered_bytes
     });
-    assert!(ours <= named + named / 20, "{ours}, {named}");
+    assert!(sent.iter().sum::<u64>() / 3 <= 4_400_000, "{sent:?}");
 }
 
 #[test]
