@@ -311,7 +311,7 @@ impl Acks {
     }
 
     /// Handles numbers that were just inserted, and did not directly follow the largest one.
-    #[inline(never)]
+    #[cold]
     fn on_out_of_order(&mut self, numbers: Range<u64>) {
         let is_own = |(_, it): &(usize, Range<u64>)| it.start <= numbers.start;
         if let Some((depth, range)) = self.received.iter().rev().enumerate().find(is_own) {

@@ -36,7 +36,16 @@ impl Fec {
         self.schedule.get_or_insert_default()
     }
 
+    #[inline(always)]
     pub(super) fn memory(&self) -> usize {
+        match (&self.schedule, &self.restorer) {
+            (None, None) => 0,
+            _ => self.active_memory(),
+        }
+    }
+
+    #[cold]
+    fn active_memory(&self) -> usize {
         self.schedule.as_deref().map_or(0, Schedule::memory)
             + self.restorer.as_deref().map_or(0, Restorer::memory)
     }

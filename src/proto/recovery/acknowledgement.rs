@@ -146,7 +146,7 @@ impl Recovery {
 
     /// Returns the send time and the ACK delay of a repair packet as if the peer had not held its ACK.
     /// BBR would take that wait for a queue. The peer cannot lower the minimum RTT this way.
-    #[inline(never)]
+    #[cold]
     fn without_repair_wait(
         &self,
         now: Time,

@@ -33,8 +33,7 @@ impl RecentRanges {
     /// Records a block that acknowledged new packets.
     #[inline]
     pub(super) fn on_reported(&mut self) {
-        self.depths.copy_within(..REPORTS - 1, 1);
-        self.depths[0] = 0;
+        self.depths = (u64::from_le_bytes(self.depths) << 8).to_le_bytes();
     }
 
     /// Returns how many of the highest ranges cover the packets that were never reported.

@@ -8,6 +8,7 @@ use crate::trace::Event;
 use crate::wire::{Data, Offset};
 
 impl Connection {
+    #[inline(never)]
     pub(super) fn process_repair(
         &mut self,
         now: Time,

@@ -12,6 +12,7 @@ use crate::wire::{Batch, Kind, len_u64};
 impl Connection {
     /// Plans a FEC repair packet or a copy of the FIN. Either is sent only if `is_drained` is true,
     /// which means that no other data is queued.
+    #[inline(never)]
     pub(super) fn repair_plan(&mut self, now: Time, is_drained: bool) -> Option<Plan> {
         let flight = self.flight_to_repair(now)?;
         let schedule = self.fec.schedule();
@@ -74,6 +75,7 @@ impl Connection {
         is_built
     }
 
+    #[inline(never)]
     pub(super) fn build_repair(&mut self, now: Time, batch: &mut Batch) -> bool {
         let Some(reserve) = self.fec.schedule().next_len() else {
             return false;
