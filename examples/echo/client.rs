@@ -1,21 +1,32 @@
 //! The echo client. It sends one message at a time, checks the echo and measures the round trip.
 
 use std::io::{self, Read, Write};
-use std::net::ToSocketAddrs;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use aqueduct::config::Keepalive;
+use aqueduct::{Config, Stream};
 use aqueduct_testkit::random::Random;
+use aqueduct_tools::interrupt::Interrupt;
+use aqueduct_tools::units;
 use clap::Args;
 
-use crate::interrupt::Interrupt;
 use crate::round_trips::{RoundTrips, milliseconds};
-use crate::transport::{self, Stream};
-use crate::units;
 
 /// The largest message, in bytes. The client reads only after it has written the whole message, so
 /// the message must fit into the send and receive buffers.
 const SIZE_MAX: u64 = 64 << 10;
+
+/// Detects an unreachable server after `idle + count * interval`, which is 22 s.
+const KEEPALIVE: Keepalive = Keepalive {
+    idle: Duration::from_secs(2),
+    interval: Duration::from_secs(4),
+    count: 5,
+};
+
+/// How long a message may go unacknowledged.
+const USER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What to send.
 #[derive(Args)]
@@ -46,13 +57,13 @@ fn message_size(text: &str) -> Result<usize, String> {
 /// # Errors
 ///
 /// Returns a message if the server is unreachable, disconnects, or echoes the wrong data.
-pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), String> {
+pub(crate) fn run(options: &Options, config: &Config, interrupt: &Interrupt) -> Result<(), String> {
     let server = &options.server;
     let addresses: Vec<_> = server
         .to_socket_addrs()
         .map_err(|error| format!("cannot resolve {server}: {error}"))?
         .collect();
-    let stream = transport::connect(&addresses)
+    let stream = connect(&addresses, config)
         .map_err(|error| format!("cannot connect to {server}: {error}"))?;
     let mut round_trips = RoundTrips::default();
     let result = converse(&stream, options, interrupt, &mut round_trips);
@@ -62,10 +73,19 @@ pub(crate) fn run(options: &Options, interrupt: &Interrupt) -> Result<(), String
         Err(_) if interrupt.is_requested() => Ok(()),
         Err(error) => Err(format!("{server}: {error}")),
         Ok(()) => {
-            transport::close(stream, crate::DRAIN);
+            // Every echo has arrived, so a failed close loses nothing.
+            let _ = stream.close(crate::DRAIN);
             Ok(())
         }
     }
+}
+
+/// Connects to the first of `addresses` that responds.
+fn connect(addresses: &[SocketAddr], config: &Config) -> io::Result<Stream> {
+    let stream = Stream::connect_with(addresses, config)?;
+    stream.set_user_timeout(Some(USER_TIMEOUT))?;
+    stream.set_keepalive(Some(KEEPALIVE))?;
+    Ok(stream)
 }
 
 fn converse(

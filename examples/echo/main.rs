@@ -1,5 +1,8 @@
 //! An echo server, and a client that measures round-trip times.
 //!
+//! To learn the API, start with `examples/echo_server.rs` and `examples/echo_client.rs`. This
+//! program adds keys, timeouts and a clean exit on Ctrl-C.
+//!
 //! * `echo server 127.0.0.1:7000` serves any number of clients at once.
 //! * `echo client 127.0.0.1:7000` sends messages one at a time and checks each echo. Like `ping`,
 //!   it prints each round-trip time, and a summary at the end.
@@ -9,10 +12,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use aqueduct::Config;
-use aqueduct_tools::{interrupt, keys, transport, units};
+use aqueduct_tools::interrupt::Interrupt;
+use aqueduct_tools::keys::Keys;
 use clap::{Parser, Subcommand};
-
-use crate::interrupt::Interrupt;
 
 mod client;
 mod round_trips;
@@ -28,7 +30,7 @@ struct Arguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
-    keys: keys::Keys,
+    keys: Keys,
 }
 
 #[derive(Subcommand)]
@@ -45,7 +47,12 @@ enum Command {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = run(arguments);
-    transport::drain(DRAIN);
+    // Unlike with TCP, the kernel sends nothing for a process that has exited.
+    if !aqueduct::drain(DRAIN) {
+        eprintln!("the peer did not acknowledge the last bytes within {DRAIN:?}");
+        // The exit would otherwise wait for the same data again.
+        aqueduct::set_exit_drain(Duration::ZERO);
+    }
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(problem) => {
@@ -56,16 +63,16 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: Arguments) -> Result<(), String> {
-    transport::configure(config(&arguments.keys)?);
+    let config = config(&arguments.keys)?;
     let interrupt =
         Interrupt::install().map_err(|error| format!("cannot handle Ctrl-C: {error}"))?;
     match arguments.command {
-        Command::Server { address } => server::run(address, &interrupt),
-        Command::Client(options) => client::run(&options, &interrupt),
+        Command::Server { address } => server::run(address, &config, &interrupt),
+        Command::Client(options) => client::run(&options, &config, &interrupt),
     }
 }
 
-fn config(keys: &keys::Keys) -> Result<Config, String> {
+fn config(keys: &Keys) -> Result<Config, String> {
     match keys.files() {
         None => Ok(Config::new()),
         #[cfg(feature = "secure")]

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-use crate::interrupt::Interrupt;
-use crate::transport::{self, Listener, Stream};
+use aqueduct::{Config, Listener, Stream};
+use aqueduct_tools::interrupt::Interrupt;
+use aqueduct_tools::logging;
 
 /// The maximum number of concurrent clients. Further clients are disconnected.
 const CLIENTS_MAX: usize = 4_096;
@@ -19,9 +20,21 @@ const PIECE_MAX: usize = 64 << 10;
 /// # Errors
 ///
 /// Returns a message if binding the address or accepting a client fails.
-pub(crate) fn run(address: SocketAddr, interrupt: &Interrupt) -> Result<(), String> {
-    let listener = transport::listen(address)
+pub(crate) fn run(
+    address: SocketAddr,
+    config: &Config,
+    interrupt: &Interrupt,
+) -> Result<(), String> {
+    let listener = Listener::bind_with(address, config)
         .map_err(|error| format!("cannot listen on {address}: {error}"))?;
+    if config.is_secure() {
+        // The library reports each refused client as a `tracing` event.
+        logging::show_events();
+    } else if !address.ip().to_canonical().is_loopback() {
+        eprintln!(
+            "warning: without --key, anyone who can reach {address} can connect, and nothing is encrypted"
+        );
+    }
     let bound = listener.local_addr().map_err(|error| error.to_string())?;
     println!("listening on {bound}");
     let (end, ended) = mpsc::channel();
