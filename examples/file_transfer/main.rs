@@ -1,5 +1,8 @@
 //! Transfers files and verifies their SHA-256 digests.
 //!
+//! To learn how to send a file, start with `examples/delivery_receipt.rs`, which is short and calls
+//! the library directly. This program is a complete tool, with three modes:
+//!
 //! * Without arguments: makes 256 MiB of random bytes, sends them to itself over two real UDP
 //!   sockets, and prints what it measured. `--loss 0.05 --delay 20ms --reorder 0.1 --duplicate 0.02
 //!   --corrupt 0.01 --seed 7` puts a relay with these impairments between them.
