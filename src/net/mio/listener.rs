@@ -22,7 +22,8 @@ use crate::runtime::{Backlog, WakerSlot};
 pub struct Listener {
     inner: Blocking,
     mirror: Mirror<Watch>,
-    /// The slot of `accept`, whose waker does nothing.
+    /// The waker slot that `poll_accept` requires. `accept` puts a no-op waker there, because
+    /// `mirror` reports readiness to mio.
     slot: WakerSlot,
     /// The notifier for the next accepted stream. It is created before its connection is
     /// dequeued, so that running out of descriptors does not lose the connection.

@@ -113,8 +113,8 @@ use undo::Undo;
 const LOSS_THRESH: u64 = 20;
 /// The loss rate that counts as noise (random loss, not congestion) on any path, in thousandths.
 const NOISE: u64 = 10;
-/// The highest loss rate that can be treated as random, in thousandths. If the configured or
-/// measured rate of random loss is higher, that rate is the limit instead.
+/// The loss rate above which loss counts as congestion even without a queue, in thousandths. A path
+/// with more random loss than this, configured or measured, uses `noise()` instead.
 const NOISE_MAX: u64 = 100;
 /// The most by which the tolerated loss exceeds the measured random loss, in thousandths.
 const NOISE_MARGIN_MAX: u64 = 30;

@@ -49,7 +49,7 @@ pub trait Sockets: Sized {
     /// Closes a client's link, if it is open.
     fn close_link(&mut self, _link: LinkId) {}
 
-    /// Returns the state of the link that the route in use needs.
+    /// Returns whether the TCP socket that now carries the connection is writable, full or missing.
     fn link_state(&mut self, _connection: &Connection) -> LinkState {
         LinkState::Missing
     }

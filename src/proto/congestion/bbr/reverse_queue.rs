@@ -40,7 +40,7 @@ pub(super) struct ReverseQueue {
 }
 
 impl ReverseQueue {
-    /// Measures the delay of an ACK, and returns its `rtt` without that.
+    /// Estimates how long this ACK was queued on the return path, and returns `rtt` less that time.
     pub(super) fn correct(&mut self, now: Time, rtt: Duration, min_rtt: Duration) -> Duration {
         let way_back = self.arrival.map(|it| Clock::at(now).micros_since(it));
         let before = way_back.and_then(|it| self.way_back.replace(it));
