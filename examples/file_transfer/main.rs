@@ -44,7 +44,8 @@ Exit codes:
   7    cannot connect to the receiver
   8    the connection was lost during a transfer
   9    the digest does not match
-  10   the receiver refused the file (it exists, its name is invalid, or it is being received)
+  10   the receiver refused the file (it exists, its name is invalid, or it is being received),
+       or the peer reported a failure of its own
   11   the peer uses another protocol
   130  Ctrl-C";
 
