@@ -48,7 +48,7 @@ pub(super) fn timeout(rtt: &RttEstimator, delay: Nanos) -> Nanos {
 #[inline]
 fn first_wait(rtt: &RttEstimator, delay: Nanos) -> Nanos {
     let timeout = timeout(rtt, delay);
-    if timeout <= MARGIN {
+    if timeout <= MARGIN + delay {
         return timeout;
     }
     let margin = MARGIN.max(rtt.min_nanos().unwrap_or(timeout) * 4);
