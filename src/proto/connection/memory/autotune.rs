@@ -49,7 +49,7 @@ impl Connection {
             rtt: rtt.smoothed_nanos().map(|_| rtt.expected_nanos()),
             min_rtt: rtt.min_nanos(),
             is_loopback: self.reach.routing.is_loopback(),
-            is_far: rtt.min_nanos() >= Some(Nanos::of(Inflow::NEAR_RTT)) && !self.is_local(),
+            is_far: !self.is_local() && rtt.min_nanos() >= Some(Nanos::of(Inflow::NEAR_RTT)),
             packets: self.acks.packets(),
             mss: self.mss(),
         };

@@ -23,8 +23,10 @@ pub(super) struct Lead {
 impl Lead {
     /// Starts a tuning round.
     pub(super) fn on_round(&mut self, read: Offset, is_allowed: bool) {
-        let [newest, previous, _] = self.read_at.unwrap_or_default();
-        self.read_at = is_allowed.then_some([read, newest, previous]);
+        self.read_at = is_allowed.then(|| {
+            let [newest, previous, _] = self.read_at.unwrap_or_default();
+            [read, newest, previous]
+        });
     }
 
     /// Forgets the recent arrivals.
