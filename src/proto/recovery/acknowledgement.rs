@@ -109,9 +109,7 @@ impl Recovery {
         };
         let allowed_delay = delay.min(self.probe_timer.ack_delay_max(self.ack_delay_limit()));
         self.probe_timer.on_newly_acked(now, allowed_delay);
-        let is_late =
-            |at| (self.rtt.min_nanos()).is_some_and(|it| (now.since(at) - delay) / 2 > it);
-        if self.has_recent_loss() && sent_at.is_some_and(is_late) {
+        if self.has_recent_loss() && sent_at.is_some_and(|at| self.is_late(now.since(at) - delay)) {
             self.loss_rate.on_late();
         }
         // The block's ACK delay applies only to its largest packet number (RFC 9002 s5.1).
@@ -142,6 +140,11 @@ impl Recovery {
         }
         self.after_event(now);
         Ok(())
+    }
+
+    /// Returns whether a packet's round trip took more than twice the minimum RTT.
+    fn is_late(&self, rtt: Nanos) -> bool {
+        self.rtt.min_nanos().is_some_and(|min| rtt / 2 > min)
     }
 
     /// Returns the send time and the ACK delay of a repair packet as if the peer had not held its ACK.
