@@ -46,7 +46,7 @@ async fn echo(stream: &mut Stream, seed: u64) {
 }
 
 async fn run_connections() {
-    let connections: usize = tier(2_500, 10_000);
+    let connections: usize = tier(1_000, 10_000);
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let server = listener.local_addr().unwrap();
     let serving = tokio::spawn(serve(listener));

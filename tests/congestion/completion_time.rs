@@ -7,8 +7,8 @@ use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Link, Loss, Sim, seeds};
-use aqueduct_testkit::cases;
 use aqueduct_testkit::statistics::percentile;
+use aqueduct_testkit::{cases, tier};
 
 use crate::congestion::harness::{drop_tail, mbit, ms, secs};
 
@@ -64,7 +64,10 @@ fn one_percent_loss_adds_little_transfer_time() {
         (100_000, 40, 230),
         (1_000_000, 40, 430),
         (20_000_000, 10, 2_280),
-    ] {
+    ]
+    .into_iter()
+    .take(tier(2, 3))
+    {
         let transfers = Transfers {
             congestion: Congestion::Auto,
             bytes,

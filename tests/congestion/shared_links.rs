@@ -5,7 +5,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Bottleneck, Link, Sim, seed, seeds};
 use aqueduct_judge::{Capacity, Flow, Load, Scenario, Score, Summary, Uplink, linux_bbr};
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{cases, tier};
 
 use crate::congestion::harness::{mbit, ms, secs};
 
@@ -65,12 +65,12 @@ fn means_of(count: u64, scenario: Scenario) -> impl Fn(fn(&Score) -> f64) -> f64
 
 #[test]
 fn acks_are_a_small_share_of_a_steady_transfer() {
-    for (rate, rtt, share) in [
+    for (rate, rtt, share) in cases([
         (1, 1, 0.025),
         (1, 40, 0.025),
         (1, 300, 0.025),
         (10, 40, 0.01),
-    ] {
+    ]) {
         let mean = means(path(rate, rtt, 500_000));
         assert!(mean(|it| it.acks) < share && mean(|it| it.goodput) > 0.95);
     }

@@ -71,7 +71,7 @@ fn many_connections_send_less_than_tcp() {
         ([1_000_000, 30_000, 30, 50_000], 1.6),
         ([10_000_000, 30_000, 100, 50_000], 1.65),
     ]) {
-        for (configs, overhead) in [(plaintext(), 1.2), (Keys::new().configs(), 1.35)] {
+        for (configs, overhead) in cases([(plaintext(), 1.2), (Keys::new().configs(), 1.35)]) {
             let sent = mean(tier(3, 40), |seed| {
                 let mut path = Path::over(seed, throttled(rate, queue));
                 let (sent, seconds) = upload(&mut path, configs.clone(), count, bytes);

@@ -167,7 +167,7 @@ fn all_connections_find_a_small_mtu() {
         message_bytes: 20_000,
         pause: secs(3),
     };
-    for seed in seeds(1, 2) {
+    for seed in seeds(1, tier(1, 2)) {
         let (mut pair, echo_times) = start(seed, &Config::new(), load);
         pair.sim.run_for(secs(20));
         echo_times.take();

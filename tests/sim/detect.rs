@@ -167,7 +167,7 @@ fn loss_and_jitter_never_mark_peer_down() {
     for seed in seeds(0, tier(1, 2)) {
         println!("seed {seed}");
         let mut pair = MonitoredPair::new(seed, lossy_link());
-        pair.run(tier(600, 3_600));
+        pair.run(tier(200, 3_600));
         for host in 0..2 {
             let events = pair.events(host);
             let suspicions = events

@@ -337,7 +337,7 @@ fn both_kinds_of_socket_follow_a_route_change() {
 #[test]
 fn data_arrives_soon_after_a_long_outage() {
     let [plain, secure] = configs();
-    let outages = [secs(3), secs(40), secs(265), tier(HOUR, HOUR * 8)];
+    let outages = [secs(3), secs(40), secs(265), tier(HOUR / 4, HOUR * 8)];
     for (outage, direction) in outages.into_iter().flat_map(|a| DIRECTIONS.map(|b| (a, b))) {
         for (end, config) in [(0, &plain), (1, &plain), (0, &secure), (1, &secure)] {
             for change in [Sim::change_route, Sim::rebind_to] {

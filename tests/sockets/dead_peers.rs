@@ -194,7 +194,7 @@ fn pool(mode: &Mode) {
 }
 
 fn connections() -> usize {
-    tier(100, 1_000)
+    tier(40, 1_000)
 }
 
 /// Either "plain", or the path of the key that both sides use.

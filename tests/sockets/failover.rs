@@ -420,14 +420,14 @@ fn trial_sockets_leave_descriptors_free() {
 fn thousand_stalled_streams_keep_their_descriptors() {
     /// The last descriptors, which no trial socket may take.
     const RESERVED: usize = 8;
-    isolated_with_limit(1_100, || {
+    isolated_with_limit(tier(330, 1_100), || {
         let Some(mut network) = Network::new() else {
             return;
         };
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         let runtime = runtime.expect("no descriptor is needed");
         network.listeners.truncate(1);
-        open_until(&mut network, &runtime, 1_000);
+        open_until(&mut network, &runtime, tier(300, 1_000));
         stall(&mut network, RESERVED);
     });
 }

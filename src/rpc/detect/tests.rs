@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
+use aqueduct_testkit::tier;
 
 use super::*;
 
@@ -360,7 +361,7 @@ fn resumed_peer_is_reported_stalled_only_if_it_sends_no_heartbeats() {
         ..Evidence::default()
     };
     // Try pauses both shorter and longer than the detector needs to suspect the node.
-    let silences = (200..1_000).step_by(10).chain([5_000]);
+    let silences = (200..1_000).step_by(tier(70, 10)).chain([5_000]);
     for (beats, silence) in silences.flat_map(|silence| [(Some(1), silence), (None, silence)]) {
         let mut harness = Harness::new();
         harness.advance(2_000, Some(1));

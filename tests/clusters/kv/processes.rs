@@ -91,7 +91,7 @@ fn r8_r10_r20_cluster_survives_leader_link_failures() {
         let cuts = Cuts::default();
         let processes = Processes::behind_relays(5, &cuts);
         let mut load = Load::begin(&processes).await;
-        for fault in ["mute", "deaf", "behind a bridge"] {
+        for fault in cases(["mute", "deaf", "behind a bridge"]) {
             println!("the leader is {fault}");
             let leads = processes.leader(&load.client).await;
             let mut others = processes.listen.clone();

@@ -15,6 +15,7 @@ use std::thread;
 use std::time::Duration;
 
 use aqueduct::{Endpoint, Stream, TcpMode};
+use aqueduct_testkit::cases;
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
 use nix::sched::{CloneFlags, setns};
 
@@ -214,7 +215,7 @@ fn restart(hosts: &Hosts, api: &str, at: &str, targets: [&str; 2], key: &Key) {
 #[test]
 fn draining_processes_survive_each_others_death() {
     with_hosts(|hosts| {
-        for key in &Key::both_modes() {
+        for key in cases(&Key::both_modes()) {
             let client = endpoint(key);
             let start = |tag, shards| {
                 let mut server = hosts.listening(shards, V4, tag, key);
@@ -325,7 +326,7 @@ fn another_user_cannot_take_the_port() {
 #[test]
 fn port_can_be_bound_during_the_exit_drain() {
     with_hosts(|hosts| {
-        for key in &Key::both_modes() {
+        for key in cases(&Key::both_modes()) {
             let (mut old, mut new) = (hosts.listening("exits", V4, 1, key), hosts.idle());
             let narrow = key.config().with_receive_window(4_096);
             let mut stream = Stream::connect_with(V4, &narrow).expect("a listener");

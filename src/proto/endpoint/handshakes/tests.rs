@@ -1,5 +1,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 
+use aqueduct_testkit::cases;
+
 use super::*;
 
 const STATUS: u64 = 0x200;
@@ -156,7 +158,7 @@ fn largest_network_gives_way_to_others_despite_its_progress() {
 
 #[test]
 fn last_flights_that_exceed_the_memory_together_all_finish() {
-    for ip in [separate, same_site] {
+    for ip in cases([separate, same_site]) {
         let mut server = Server::default();
         let mut unfinished = Vec::from_iter(server.fill(ip).into_iter().map(|it| (it, 0)));
         let table = &mut server.table;

@@ -1,3 +1,4 @@
+use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
 use super::*;
@@ -387,6 +388,8 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(tier(32, 256)))]
+
     /// Arbitrary counts never yield more CE marks than marked packets sent, and a failed path is
     /// never marked.
     #[test]

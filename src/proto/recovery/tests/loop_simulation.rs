@@ -151,7 +151,7 @@ fn mean_window(period: u32, rtt: Duration) -> f64 {
 fn mean_window_follows_the_mathis_formula() {
     assert!((saw_tooth(1e4, false) / 122.47 - 1.0).abs() < 1e-3);
     for period in [100, 1_000, 10_000].into_iter().take(tier(2, 3)) {
-        for rtt in [Duration::from_micros(200), ms(10), ms(200)] {
+        for rtt in cases([Duration::from_micros(200), ms(10), ms(200)]) {
             // A small window is visibly affected by the round trip spent in recovery, and by
             // rounding when an odd number of datagrams is halved.
             let small = period == 100;

@@ -1,3 +1,4 @@
+use aqueduct_testkit::tier;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -33,6 +34,8 @@ fn read(store: &Store, from: usize, to: usize) -> Vec<u8> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(tier(32, 256)))]
+
     #[test]
     fn store_matches_reference_model(ops in ops(), cuts in vec((0_usize..50_000, 0_usize..3_000), 8)) {
         let mut store = Store::default();

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::tier;
 use openraft::network::RPCOption;
 use openraft::raft::AppendEntriesRequest;
 use openraft::raft::AppendEntriesResponse::{Conflict, HigherVote, PartialSuccess, Success};
@@ -83,7 +84,7 @@ fn a_new_leader_sends_only_the_entries_that_a_follower_lacks() {
         let near = (0..LAST).flat_map(|end| [2, 12, 19].map(|it| (end, it, Duration::ZERO, TTL)));
         // On this path, every response is later than the deadline of its call.
         let far = (15, 17, TTL / 16, TTL / 8);
-        for (end, committed, delay, ttl) in near.chain([far]) {
+        for (end, committed, delay, ttl) in near.step_by(tier(4, 1)).chain([far]) {
             let replicated = replicate(end, committed, delay, ttl);
             let received = tokio::time::timeout(STEP_TIMEOUT, replicated).await;
             assert_eq!(

@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 
 use aqueduct::Stream;
+use aqueduct_testkit::cases;
 use aqueduct_testkit::wait::{assert_bytes, bytes};
 
 use super::server::Key;
@@ -29,7 +30,7 @@ fn connect(count: usize, to: &str, tag: u8, key: &Key) -> Vec<Stream> {
 #[test]
 fn paused_server_drops_no_request() {
     with_hosts(|hosts| {
-        for (key, to) in Key::both_modes().iter().zip([V4, V6]) {
+        for (key, to) in cases(Key::both_modes().iter().zip([V4, V6])) {
             let server = hosts.listening(USUAL, "[::]:700", 1, key);
             let mut streams = connect(100, to, 1, key);
             assert_eq!(drops(hosts), [0], "few clients need one socket");

@@ -40,12 +40,12 @@ fn ten_terabytes_do_not_overflow() {
 
 #[test]
 fn one_percent_random_loss_costs_little_goodput() {
-    for path in [
+    for path in cases([
         default_path(),
         Path::new(20 * MBIT, 200 * MS, 2_500_000),
         Path::new(10 * MBIT, 10 * MS, 62_500),
         Path::new(2 * MBIT, 100 * MS, 125_000),
-    ] {
+    ]) {
         for per_mille in cases([10, 5, 1]) {
             let got = goodput(losing(path.clone(), per_mille), Setup::new(1_200));
             assert!(got >= 88, "{got} of 100 at {per_mille} per mille, {path:?}");

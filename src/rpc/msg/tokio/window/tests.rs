@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use aqueduct_testkit::random::Random;
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{cases, tier};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 
@@ -101,7 +101,7 @@ async fn calls_succeed_during_and_after_a_lasting_overload() {
         for (count, rate) in [1, 20, 4]
             .into_iter()
             .take(tier(2, 3))
-            .flat_map(|it| [(it, 150), (it, 500)])
+            .flat_map(|it| cases([(it, 500), (it, 150)]))
         {
             let cluster = cluster(100, Duration::ZERO);
             let clients = Vec::from_iter((0..count).map(|_| cluster.client(is_store)));
