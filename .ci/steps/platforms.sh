@@ -93,7 +93,7 @@ step_qemu() {
         need_apt "$machine-linux-gnu-gcc" "crossbuild-essential-${machine/aarch64/arm64}"
         qemu="qemu-$machine -L /usr/$machine-linux-gnu"
         cross "$machine-unknown-linux-gnu" "$machine-linux-gnu-gcc" "$qemu"
-        timeout 1200 cargo test "${unoptimized[@]}" -p aqueduct-core-tests -- wire:: fec::
+        timeout 1200 cargo test "${unoptimized[@]}" -p aqueduct-core-tests -- --include-ignored wire:: fec::
         cargo build "${unoptimized[@]}" -p aqueduct-cli --no-default-features
         offload=$(offload_under "$machine" $qemu)
         echo "= $machine: offload is $offload"

@@ -85,7 +85,7 @@ step_tcp() {
 step_cluster_keys() {
     local program
     need_apt curl curl
-    CLUSTER_KEYS=1 timeout 1500 cargo test --test clusters -- --skip sim:: \
+    CLUSTER_KEYS=1 timeout 1500 cargo test --test clusters -- --include-ignored --skip sim:: \
         {cluster,contention,deposed,directories,failover,members,operations,progress,recovery,wrong_data}::
     cargo build --bin aqueduct
     for program in kv chain; do

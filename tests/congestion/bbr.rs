@@ -112,6 +112,7 @@ fn bbr_saturates_bottleneck_while_keeping_queueing_delay_low() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn one_percent_loss_barely_reduces_goodput() {
     for path in cases([(20, 200), (100, 30), (100, 40), (100, 100)]) {
         let lossless = with_loss(Congestion::Bbr, path, 0.0).goodput;
@@ -130,6 +131,7 @@ fn one_percent_loss_barely_reduces_goodput() {
 /// rate samples instead of their mean. At 30 ms RTT and 1% loss the result is 1.22 times the model,
 /// so the upper bound is not checked there.
 #[test]
+#[ignore = "runs in the full tier"]
 fn ietf_draft_bbr_goodput_under_loss_matches_formula() {
     let rate = tier(25, 100);
     for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
@@ -181,6 +183,7 @@ fn startup_reaches_high_rate_despite_loss() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn raised_loss_tolerance_preserves_goodput_at_5_percent_loss() {
     // Tolerances are in thousandths. 50 equals the path's loss rate. 150 is the maximum setting,
     // which the benchmarks use.
@@ -233,6 +236,7 @@ fn flows_with_equal_rtts_share_fairly() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn flows_with_unequal_rtts_do_not_starve() {
     for seed in cases([36, 37]) {
         let mut testbed = Testbed::new(seed, drop_tail(mbit(tier(10, 40)), ms(40), 1.0));
@@ -248,6 +252,7 @@ fn flows_with_unequal_rtts_do_not_starve() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn bbr_and_cubic_share_bottleneck() {
     for bdps in cases([0.5, 1.0, 2.0, 4.0]) {
         for (seed, is_first) in cases([(38, true), (39, false), (40, true), (41, false)]) {
@@ -279,6 +284,7 @@ fn bbr_and_cubic_share_bottleneck() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn bbr_adapts_to_tenfold_rate_change() {
     let slow = tier(4, 10);
     for (from, to) in [(slow, 10 * slow), (10 * slow, slow)] {
@@ -323,6 +329,7 @@ fn bbr_drains_deep_queue_after_rate_drop() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn bbr_fills_paths_with_extreme_rtts() {
     let micros = Duration::from_micros;
     for (rtt, rate, times) in cases([
@@ -355,6 +362,7 @@ fn bbr_reaches_policer_rate_limit_with_little_loss() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn bbr_fills_link_that_sends_in_bursts() {
     let mut testbed = Testbed::new(43, drop_tail(mbit(50), ms(40), 2.0).bursts_every(ms(10)));
     let got = single_flow(&mut testbed, FlowPlan::new(Congestion::Bbr, ms(40)));

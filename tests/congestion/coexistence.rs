@@ -41,6 +41,7 @@ fn share(
 type Path = (u64, Duration, f64);
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn new_reno_shares_bandwidth_equally_with_reference_implementation() {
     for (n, path) in cases([(1, (tier(10, 20), ms(40), 1.0)), (4, (40, ms(40), 1.0))]) {
         let share = share(21, &Congestion::NewReno, &reference_reno(), n, path);
@@ -108,6 +109,7 @@ fn default_controller_leaves_cubic_its_share() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn controller_that_ignores_loss_takes_more_than_its_share() {
     let greedy = Congestion::custom(|mut setup| {
         setup.loss_tolerance = 200;

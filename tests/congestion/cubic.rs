@@ -64,11 +64,13 @@ fn window_matches_new_reno_at_high_loss() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn window_matches_response_function_at_medium_loss() {
     check_mean_window(10_000, ms(100), 187.0, tier(100_000, 1_000_000));
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn window_matches_response_function_at_low_loss() {
     check_mean_window(100_000, ms(100), 1_054.0, tier(200_000, 1_500_000));
 }
@@ -102,6 +104,7 @@ fn two_losses(rtt: Duration, first: u64, second: u64, time: Duration) -> Vec<Ent
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn window_follows_cubic_curve_after_loss() {
     for (rtt, first, second, time) in cases([
         (ms(100), 600, 100_000, secs(40)),

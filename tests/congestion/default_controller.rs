@@ -86,6 +86,7 @@ fn default_controller_fills_one_second_rtt_path() {
 /// At this RTT, `Auto` selects CUBIC. The test also runs BBR, which must reach the same
 /// utilization.
 #[test]
+#[ignore = "runs in the full tier"]
 fn default_controller_fills_50_microsecond_rtt_path() {
     let rtt = Duration::from_micros(50);
     for congestion in cases([Congestion::Auto, Congestion::Bbr]) {

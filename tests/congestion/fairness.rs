@@ -37,6 +37,7 @@ fn cubic_flows_are_fair() {
 
 /// The flow with a quarter of the RTT gets more bandwidth, but does not starve the other.
 #[test]
+#[ignore = "runs in the full tier"]
 fn flow_with_fourfold_rtt_is_not_starved() {
     for congestion in [Congestion::NewReno, Congestion::Cubic] {
         let mut testbed = Testbed::new(13, drop_tail(mbit(tier(8, 20)), ms(80), 1.0));

@@ -118,7 +118,7 @@ fn download_keeps_its_rate_with_a_hundredth_of_it_for_acks() {
 
 /// The named BBR grows by a fixed factor, so nothing can mislead it.
 #[test]
-#[ignore = "needs the sample of the full tier"]
+#[ignore = "runs in the full tier"]
 fn misleading_paths_cost_no_time_and_few_bytes() {
     for kind in [Kind::FarJitter, Kind::FarShallow, Kind::FarPolicer] {
         let scores = [Congestion::Auto, Congestion::Bbr]

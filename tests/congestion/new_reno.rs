@@ -56,11 +56,13 @@ fn window_matches_mathis_formula_at_high_loss() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn window_matches_mathis_formula_at_medium_loss() {
     check_mean_window(1_000, tier(150_000, 500_000));
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn window_matches_mathis_formula_at_low_loss() {
     check_mean_window(10_000, tier(400_000, 1_000_000));
 }

@@ -133,7 +133,7 @@ fn jitter_does_not_excuse_congestion_loss() {
 
 /// The ACKs are lost for another reason than the data, which a policer or a full queue drops.
 #[test]
-#[ignore = "needs the sample of the full tier"]
+#[ignore = "runs in the full tier"]
 fn lost_acks_do_not_excuse_congestion_loss() {
     let paths = [
         queue(100, 500_000).policer(mbit(10), 100_000),

@@ -77,6 +77,7 @@ fn acks_are_a_small_share_of_a_steady_transfer() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn narrow_uplink_does_not_slow_downloads() {
     let uplink = Some(Uplink {
         rate: 270e3,
@@ -108,7 +109,7 @@ fn download_does_not_yield_to_the_queue_of_an_upload() {
 }
 
 #[test]
-#[ignore = "needs the sample of the full tier"]
+#[ignore = "runs in the full tier"]
 fn deep_queue_is_shared_with_linux_bbr() {
     let mut scenario = beside(path(6, 40, 300_000), 1, linux_bbr());
     // The competitor enters ProbeRTT only every 10 s.

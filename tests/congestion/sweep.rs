@@ -153,7 +153,7 @@ fn pacing_does_not_overflow_two_packet_queue() {
 }
 
 #[test]
-#[ignore = "needs the sample of the full tier"]
+#[ignore = "runs in the full tier"]
 fn clumps_of_acks_do_not_overflow_short_queue() {
     assert_reached(|it| it.jitter > it.rtt / 2 && it.queue < 0.3, 0.85);
 }
@@ -187,7 +187,7 @@ fn jitter_and_bursts_keep_goodput_on_every_seed() {
 
 /// Each probe overflows this queue. The random losses after it must not lower the rate until the next.
 #[test]
-#[ignore = "needs the sample of the full tier"]
+#[ignore = "runs in the full tier"]
 fn overflow_of_a_probe_does_not_slow_its_whole_cycle() {
     let seeds = 3_001..3_001 + 60;
     let (_, mean) = summary(&Vec::from_iter(seeds.map(jitter_and_bursts)));

@@ -114,7 +114,7 @@ fn random_loss_does_not_slow_many_connections() {
 /// uploads send. An equal share per flow would take 8 s. Single seeds differ by over a factor of
 /// two, so it needs many.
 #[test]
-#[ignore = "needs the sample of the full tier"]
+#[ignore = "runs in the full tier"]
 fn other_traffic_cannot_starve_many_connections() {
     let seconds = mean(40, time_beside_other_traffic);
     assert!(seconds < 15.0, "{seconds}");

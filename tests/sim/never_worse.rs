@@ -256,6 +256,7 @@ fn plaintext_stream_resumes_no_later_than_by_waiting() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn secure_stream_resumes_no_later_than_by_waiting() {
     compare_pairs(&secure());
 }

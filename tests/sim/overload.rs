@@ -56,6 +56,7 @@ fn throttle(crowd: &mut Crowd, period: Duration) {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn server_with_a_tenth_of_a_cpu_starves_no_client() {
     let scene = |crowd: &mut Crowd| {
         throttle(crowd, ms(100));

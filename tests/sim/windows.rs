@@ -43,6 +43,7 @@ fn autotuning_fills_100_mbit_high_rtt_path() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn autotuning_fills_500_mbit_high_rtt_path() {
     let mut pair = long_path(2, 500_000_000, ms(100));
     let share = share_of_link(&mut pair, 500_000_000, secs(4));

@@ -82,7 +82,7 @@ fn no_code_is_unsafe_unfinished_or_ignored() {
     for source in files("", ".rs") {
         let mut patterns = vec!["todo!", "unimplemented!", "dbg!"];
         // `.ci/full sweeps` runs the tests that are ignored for this reason.
-        let full_tier = "#[ignore = \"needs the sample of the full tier\"]";
+        let full_tier = "#[ignore = \"runs in the full tier\"]";
         let ignored = source.find_code(&["#[ignore]"]);
         if ignored.len() > source.text.matches(full_tier).count() {
             found.extend(ignored);

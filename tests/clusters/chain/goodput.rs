@@ -6,13 +6,13 @@ use crate::chain::cluster::{Cluster, client_config, endpoint};
 use crate::open_loop::{TIMEOUT, VALUE, check_cases, keeps_goodput, slow_path};
 
 #[test]
-#[ignore = "needs the sample of the full tier"]
+#[ignore = "runs in the full tier"]
 fn chain_writes_succeed_under_a_lasting_overload() {
     check_cases(|case| overload(case, false));
 }
 
 #[test]
-#[ignore = "needs the sample of the full tier"]
+#[ignore = "runs in the full tier"]
 fn chain_reads_succeed_under_a_lasting_overload() {
     check_cases(|case| overload(case, true));
 }

@@ -289,6 +289,7 @@ fn k1_k8_histories_are_linearizable_across_failovers() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn k1_k8_histories_are_linearizable_on_long_paths() {
     check_histories_across_failovers(Cluster::distant());
 }

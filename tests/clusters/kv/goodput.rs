@@ -12,7 +12,7 @@ use crate::kv::mode;
 use crate::open_loop::{TIMEOUT, VALUE, check_cases, keeps_goodput, slow_path};
 
 #[test]
-#[ignore = "needs the sample of the full tier"]
+#[ignore = "runs in the full tier"]
 fn store_writes_succeed_under_a_lasting_overload() {
     check_cases(overload);
 }

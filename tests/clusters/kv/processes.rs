@@ -64,6 +64,7 @@ fn r4_k1_killing_leaders_loses_no_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn r5_r6_cluster_survives_full_and_rolling_restarts() {
     for count in cases([3, 5]) {
         run(async {
@@ -111,6 +112,7 @@ fn r8_r10_r20_cluster_survives_leader_link_failures() {
 
 /// At the end, none of the clients' seed addresses belongs to a member.
 #[test]
+#[ignore = "runs in the full tier"]
 fn r12_replacing_every_node_under_load_loses_no_write() {
     run(async {
         let mut processes = Processes::start(3);

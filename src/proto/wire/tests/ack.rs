@@ -44,6 +44,7 @@ fn naive(largest: i128, run: u32, ranges: &[(u32, u32)], first: i128) -> Option<
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn small_ack_ranges_match_reference_model() {
     let (mut cases, mut valid) = (0, 0);
     for bits in 0..1u32 << 18 {

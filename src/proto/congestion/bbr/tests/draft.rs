@@ -227,6 +227,7 @@ fn a16_adapts_to_tenfold_bandwidth_drop() {
 /// The bottleneck's buffer holds at least two seconds of data at the lower rate, so ProbeRTT
 /// interrupts every ProbeBW cycle.
 #[test]
+#[ignore = "runs in the full tier"]
 fn a16_adapts_to_bandwidth_drop_behind_deep_queue() {
     for (rate, slower, rtt) in cases([(100, 10, 40), (100, 1, 40), (20, 10, 250)]) {
         let mut flow = Flow::new(Path::new(rate * MBIT, rtt * MS, 2_500_000));

@@ -28,6 +28,7 @@ fn tolerating(per_mille: u16) -> Setup {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn ten_terabytes_do_not_overflow() {
     let start = 10_000_000_000_000;
     let mut flow = Flow::new(default_path());
@@ -54,6 +55,7 @@ fn one_percent_random_loss_costs_little_goodput() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn five_percent_random_loss_keeps_most_goodput() {
     for per_mille in cases([50, 20]) {
         let got = goodput(losing(default_path(), per_mille), Setup::new(1_200));

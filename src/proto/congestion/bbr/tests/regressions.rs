@@ -287,6 +287,7 @@ fn idle_restart_happens_only_after_app_limited_send() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn path_with_one_second_rtt_stays_full() {
     let mut flow = Flow::new(Path::new(20 * MBIT, secs(1), 2_500_000));
     // The application sends a small request first, and then bulk data.
