@@ -44,13 +44,13 @@ fn echo_byte(mut server: &Stream) {
 
 #[test]
 fn idle_connections_stay_within_their_memory_limit() {
-    // Without `AQUEDUCT_FULL`, use 1/32 of the connections. That gives the hash tables the
+    // Without `AQUEDUCT_FULL`, use a sixteenth of the connections. That gives the hash tables the
     // same load factor as the full number does.
-    let connections: usize = tier(3_125, 100_000);
-    // Keep the total rate of idle probes at that of 1,250 connections. Those of 100,000 take more
+    let connections: usize = tier(6_250, 100_000);
+    // Keep the total rate of idle probes at that of 6,250 connections. Those of 100,000 take more
     // than a core in an unoptimized build.
     let interval = Config::default().idle_probe().expect("on by default");
-    let factor = u32::try_from(connections / 1_250).expect("a small number");
+    let factor = u32::try_from(connections / 6_250).expect("a small number");
     let config = Config::default().with_idle_probe(Some(interval * factor));
     let server = Endpoint::builder()
         .config(config.clone())
