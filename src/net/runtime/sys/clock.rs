@@ -29,6 +29,10 @@ pub fn now() -> Time {
 pub fn now() -> Time {
     use nix::time::{ClockId, clock_gettime};
     static ORIGIN: OnceLock<u64> = OnceLock::new();
+    #[cfg(all(test, not(feature = "_portable")))]
+    if let Some(now) = stepped::read() {
+        return now;
+    }
     let now = clock_gettime(ClockId::CLOCK_MONOTONIC).expect("Linux has a monotonic clock");
     let nanos = (now.tv_sec() as u64 * 1_000_000_000).wrapping_add(now.tv_nsec() as u64);
     Time::from_nanos(nanos.saturating_sub(*ORIGIN.get_or_init(|| nanos)))
@@ -79,6 +83,29 @@ pub fn wall() -> Option<Duration> {
 #[cfg(model)]
 pub fn wall() -> Option<Duration> {
     None
+}
+
+/// A virtual clock for a test that drives all its event loops from one thread.
+#[cfg(all(test, target_os = "linux", not(model), not(feature = "_portable")))]
+pub(crate) mod stepped {
+    use std::cell::Cell;
+
+    use super::{Duration, Time};
+
+    const STEP: Duration = Duration::from_micros(10);
+
+    thread_local! {
+        static NOW: Cell<Option<Time>> = const { Cell::new(None) };
+    }
+
+    /// Makes this thread's time advance only by a fixed step for each reading.
+    pub(crate) fn start() {
+        NOW.set(Some(super::now()));
+    }
+
+    pub(super) fn read() -> Option<Time> {
+        NOW.replace(NOW.get().map(|now| now + STEP))
+    }
 }
 
 #[cfg(test)]

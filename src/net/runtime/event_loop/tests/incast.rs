@@ -31,6 +31,8 @@ fn credit_starts_before_an_overflow_unless_senders_are_few() {
 }
 
 fn upload(senders: usize) -> Outcome {
+    // In real time, grants would expire whenever a busy host does not run this thread.
+    clock::stepped::start();
     let config = Config::default().with_udp_payload_max(1_472);
     let mut server = Host::with_buffer(2, EndpointConfig::default(), 212_992);
     let backlog = Arc::new(Backlog::new(8, Arc::new(config)));
