@@ -21,12 +21,12 @@ step_fuzz() {
 
 # Runs the suites that draw from seeds in turn, each time with a new set, until one fails.
 step_seeds() {
-    local suites=('--test '{'transport '{sim,secure,congestion}::,proto} '--test clusters sim' --lib)
+    local suites=('--test transport '{sim,secure,congestion}:: '--test clusters sim' '--tests tests::')
     local suite start spent=0 round=0 number command
     while ((spent < SEARCH_SECONDS)); do
         suite=${suites[round++ % ${#suites[@]}]} number=$SRANDOM
         command="${AQUEDUCT_FULL:+AQUEDUCT_FULL=$AQUEDUCT_FULL }AQUEDUCT_SEED_SET=$number"
-        command+=" PROPTEST_RNG_SEED=$number cargo test $suite"
+        command+=" PROPTEST_RNG_SEED=$number cargo test $suite${AQUEDUCT_FULL:+ -- --include-ignored}"
         cargo test --no-run $suite
         start=$SECONDS
         timeout 7200 env $command || fail "replay: $command"
