@@ -155,7 +155,6 @@ fn heavy_ack_loss_causes_few_retransmissions() {
 /// With 90% of the ACKs lost, the sender sees gaps in the packet numbers of the ACKs that arrive,
 /// and requests more frequent ACKs.
 #[test]
-#[ignore = "runs in the full tier"]
 fn heavy_ack_loss_keeps_85_percent_of_throughput() {
     let run = |seed: u64, loss: f64| {
         let mut pair = Pair::new(seed, path());
