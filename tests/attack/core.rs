@@ -380,7 +380,7 @@ fn attack_14_data_beyond_window_is_discarded() {
 #[test]
 fn attack_16_zero_window_peers_use_bounded_resources() {
     let _guard = serialize_tests();
-    let peers: u32 = tier(30, 300);
+    let peers: u32 = tier(100, 300);
     const WRITE_LEN: usize = 64 << 10;
     let config = Config::default().with_idle_probe(None);
     let mut server = Server::new(config.with_user_timeout(None));

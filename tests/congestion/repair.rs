@@ -218,7 +218,6 @@ fn repair_restores_the_right_bytes_despite_reordering_and_duplicates() {
 }
 
 #[test]
-#[ignore = "runs in the full tier"]
 fn fec_recovers_large_messages_in_plaintext_and_secure_mode() {
     let keys = [(); 2].map(|()| PrivateKey::generate().expect("a key"));
     let secure = |own: usize| {

@@ -77,7 +77,6 @@ fn acks_are_a_small_share_of_a_steady_transfer() {
 }
 
 #[test]
-#[ignore = "runs in the full tier"]
 fn narrow_uplink_does_not_slow_downloads() {
     let uplink = Some(Uplink {
         rate: 270e3,

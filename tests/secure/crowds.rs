@@ -75,7 +75,7 @@ fn burst_beyond_the_table_of_handshakes_is_served() {
 /// The server needs a minute for all signatures, and the connect timeout is a third of that.
 #[test]
 fn slow_server_serves_every_client_whose_connect_has_returned() {
-    let count = tier(750, 3_000);
+    let count = tier(1_500, 3_000);
     let conditions = Conditions {
         handshake_cost: ms(60_000 / count),
         ..Conditions::AMPLE
@@ -161,7 +161,7 @@ fn large_flights_follow_a_hello_retry_under_loss() {
 #[test]
 fn drawn_crowds_are_all_served() {
     let mut failed = Vec::new();
-    for seed in seeds(1, tier(2, 100)) {
+    for seed in seeds(1, tier(4, 100)) {
         let mut rng = Rng::new(seed, "crowd");
         let count = rng.between(20, tier(300, 1_000));
         let (identities, bytes) = match [(); 2].map(|()| rng.below(10_000)) {

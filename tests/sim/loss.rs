@@ -103,7 +103,7 @@ fn lost_retransmission_is_recovered_without_timeout() {
 /// seeds, because even without ACK loss the overshoot of slow start varies by 150 kB between seeds.
 #[test]
 fn ack_loss_adds_little_time_or_traffic() {
-    for congestion in cases([Congestion::Cubic, Congestion::Bbr]) {
+    for congestion in [Congestion::Cubic, Congestion::Bbr] {
         let (clean, needed) = forty_uploads(&congestion, 0.0);
         for loss in cases([0.3, 0.5]) {
             let (lossy, bytes) = forty_uploads(&congestion, loss);

@@ -17,7 +17,7 @@ const PACKET_COST: Duration = Duration::from_micros(10);
 
 /// Runs a scene with each kind of crowd, and checks its outcome.
 fn check_crowds(scene: impl Fn(&mut Crowd), is_right: impl Fn(Shape, &Outcome) -> bool) {
-    let mut sizes = vec![(100, secure()), (tier(300, 1_000), Config::new())];
+    let mut sizes = vec![(100, secure()), (tier(500, 1_000), Config::new())];
     sizes.extend(tier(None, Some((2_000, secure()))));
     let mut wrong = 0;
     for (count, config) in sizes {
@@ -56,7 +56,6 @@ fn throttle(crowd: &mut Crowd, period: Duration) {
 }
 
 #[test]
-#[ignore = "runs in the full tier"]
 fn server_with_a_tenth_of_a_cpu_starves_no_client() {
     let scene = |crowd: &mut Crowd| {
         throttle(crowd, ms(100));

@@ -375,16 +375,15 @@ impl Stats {
 
 #[test]
 fn random_scenarios_never_lose_data_or_stall() {
-    run_all(scenario_count(), None);
+    run_all(None);
 }
 
 #[test]
 fn random_scenarios_pass_in_secure_mode() {
     let key = PrivateKey::generate().unwrap();
-    run_all(
-        scenario_count().div_ceil(tier(3, 1)),
-        Some(&Security::new(&key, [key.public_key()]).with_packets_per_key(256)),
-    );
+    run_all(Some(
+        &Security::new(&key, [key.public_key()]).with_packets_per_key(256),
+    ));
 }
 
 /// Returns how many random scenarios to run.
@@ -440,8 +439,8 @@ fn deferred_fast_handshake_gives_no_rtt_sample_below_that_of_the_path() {
     });
 }
 
-fn run_all(count: u64, security: Option<&Security>) {
-    let all: Vec<u64> = seeds(1, count).collect();
+fn run_all(security: Option<&Security>) {
+    let all: Vec<u64> = seeds(1, scenario_count()).collect();
     let threads = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
     let threads = threads.min(THREADS_MAX) as usize;
     let mut total = Stats::default();

@@ -20,7 +20,6 @@ fn run_until_advances_clock_on_timeout() {
 
 #[test]
 #[should_panic(expected = "time stands still")]
-#[ignore = "runs in the full tier"]
 fn simulator_panics_when_time_stops_advancing() {
     let mut pair = Pair::new(2, Link::new().delay(ms(1)));
     pair.listen(Transfer::sink);

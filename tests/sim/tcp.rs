@@ -143,7 +143,7 @@ fn handshake_survives_a_block_at_any_time() {
             // UDP may return while the handshake is moving, or be the only way.
             let ends = [1_400, 1_560, 1_640, 1_720, 5_000]
                 .map(|end| [(end, TcpFault::None), (end, TcpFault::Stall)]);
-            for (end, tcp) in ends.into_iter().flatten().step_by(tier(7, 1)) {
+            for (end, tcp) in ends.into_iter().flatten().step_by(tier(3, 1)) {
                 for start in (40..=240).step_by(tier(80, 20)) {
                     let mut pair = Pair::new(config.clone());
                     (pair.rates, pair.tcp) = ([100; 2], tcp);
@@ -219,8 +219,7 @@ fn returns_to_udp_within_sixteen_seconds() {
 fn relapsing_udp_is_tried_ever_less() {
     let mut pair = flowing(fallback(), [10, 0]);
     let mut stays = Vec::new();
-    let expected = &[1, 2, 4, 8, 16, 32, 60, 60][..tier(4, 8)];
-    for _ in expected {
+    for _ in 0..8 {
         pair.udp = DROP;
         pair.run_until(|it| it.transports() == [Transport::Tcp; 2]);
         pair.udp = PASS;
@@ -230,7 +229,7 @@ fn relapsing_udp_is_tried_ever_less() {
                 / 10,
         );
     }
-    assert_eq!(stays, expected);
+    assert_eq!(stays, [1, 2, 4, 8, 16, 32, 60, 60]);
     pair.assert_all_delivered();
 }
 

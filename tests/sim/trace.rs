@@ -11,7 +11,6 @@ use aqueduct::congestion::Congestion;
 use aqueduct::connection::Info;
 use aqueduct::sim::{Link, Loss, apps, seeds};
 use aqueduct::trace::Traces;
-use aqueduct_testkit::{cases, tier};
 use serde_json::Value;
 
 use crate::sim::{Pair, ms, secs};
@@ -175,7 +174,7 @@ fn packet_states(records: &[Value]) -> BTreeMap<u64, (u64, PacketState)> {
 #[test]
 fn trace_matches_connection_counters() {
     for seed in seeds(1, aqueduct_testkit::tier(1, 8)) {
-        for congestion in cases([Congestion::Cubic, Congestion::Bbr, Congestion::NewReno]) {
+        for congestion in [Congestion::Cubic, Congestion::Bbr, Congestion::NewReno] {
             let run = run(seed, congestion.clone(), true);
             for (text, info) in [(&run.client, &run.infos[0]), (&run.server, &run.infos[1])] {
                 println!("seed {seed}, {congestion:?}");
@@ -242,7 +241,7 @@ fn same_seed_gives_identical_qlog() {
 
 #[test]
 fn tracing_does_not_change_packets() {
-    for seed in seeds(20, tier(1, 6)) {
+    for seed in seeds(20, 6) {
         for congestion in [Congestion::Cubic, Congestion::Bbr] {
             let traced = run(seed, congestion.clone(), true);
             let plain = run(seed, congestion, false);

@@ -46,7 +46,7 @@ fn connection_churn_leaks_no_memory_or_descriptors() {
     match env::var("AQUEDUCT_CYCLES") {
         // A long run exceeds the time limit of a child process, and must be the only test.
         Ok(count) => churn(count.parse().expect("a number of cycles")),
-        Err(_) => isolated(|| churn(tier(1_500, 100_000))),
+        Err(_) => isolated(|| churn(tier(3_000, 100_000))),
     }
 }
 

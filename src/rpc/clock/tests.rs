@@ -112,13 +112,13 @@ impl Stamped {
 #[test]
 fn earlier_events_have_smaller_lamport_timestamps() {
     let mut checked = 0;
-    for (processes, events) in [(2, tier(5, 6)), (3, tier(4, 5))] {
+    for (processes, events) in [(2, 6), (3, 5)] {
         every_execution(processes, events, &mut |execution| {
             stamp(execution.clone()).check_lamport();
             checked += 1;
         });
     }
-    assert!(checked > tier(1_000, 10_000), "{checked} executions");
+    assert!(checked > 10_000, "{checked} executions");
     for seed in (0..tier(10, 200)).map(in_seed_set) {
         println!("seed {seed}");
         stamp(random_execution(seed, 5, 120)).check_lamport();
@@ -127,7 +127,7 @@ fn earlier_events_have_smaller_lamport_timestamps() {
 
 #[test]
 fn vector_order_matches_happened_before() {
-    for (processes, events) in [(2, tier(5, 6)), (3, tier(4, 5))] {
+    for (processes, events) in [(2, 6), (3, tier(4, 5))] {
         every_execution(processes, events, &mut |execution| {
             stamp(execution.clone()).check_vectors()
         });

@@ -56,7 +56,6 @@ fn overloaded_server_serves_at_its_capacity_with_cookies() {
 }
 
 #[test]
-#[ignore = "runs in the full tier"]
 fn overloaded_server_serves_at_its_capacity_with_fast_handshakes() {
     serves_at_capacity(true);
 }
@@ -117,7 +116,6 @@ fn crowd_behind_one_nat_is_served_beside_other_clients() {
 
 /// The link cannot carry all handshakes within the connect timeout.
 #[test]
-#[ignore = "runs in the full tier"]
 fn crowd_beyond_a_narrow_link_fails_only_in_connect() {
     for queue_bytes in cases([30_000, 1_000_000]) {
         let conditions = Conditions {
@@ -153,7 +151,6 @@ fn displaced_clients_begin_again_over_udp() {
 }
 
 #[test]
-#[ignore = "runs in the full tier"]
 fn displaced_clients_begin_again_over_tcp() {
     displaced_clients_begin_again(TcpMode::Only);
 }

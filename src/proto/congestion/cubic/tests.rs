@@ -169,7 +169,7 @@ fn window_follows_cubic_curve_after_loss() {
 /// neqo #3113, #3648).
 #[test]
 fn curve_is_independent_of_bytes_per_ack() {
-    for step in [50, 400, 12_000, 100_000].into_iter().skip(tier(1, 0)) {
+    for step in [50, 400, 12_000, 100_000] {
         let error = error_after_loss(500, RTT, step);
         assert!(error <= 1.5, "{error} datagrams with {step} bytes each");
     }
