@@ -115,8 +115,7 @@ impl Client {
         client
     }
 
-    /// Sends a request once, to the current node. If that fails, picks a random node for the next
-    /// attempt.
+    /// Sends a request once, to the current node. If that fails, moves on to the next node.
     async fn ask<T, F: Future<Output = Option<T>>>(
         &mut self,
         ask: impl FnOnce(Node) -> F,
@@ -133,9 +132,11 @@ impl Client {
         let answer = asked.await.ok().flatten();
         if answer.is_none() {
             let nodes = self.world.nodes();
-            if !nodes.is_empty() {
-                self.contact = nodes[self.world.below(nodes.len())].id;
-            }
+            let next = nodes
+                .iter()
+                .map(|it| it.id)
+                .min_by_key(|&id| (id <= to, id));
+            self.contact = next.unwrap_or(to);
             sleep(PAUSE).await;
         }
         answer
