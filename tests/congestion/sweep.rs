@@ -117,8 +117,10 @@ fn summary(paths: &[Path]) -> (f64, f64) {
 /// Single paths still fall short; docs/LIMITS.md gives the cause.
 #[test]
 fn drawn_paths_reach_most_of_their_capacity() {
-    let (roomy, small): (Vec<_>, Vec<_>) = (0..tier(60, 600))
+    let (roomy, small): (Vec<_>, Vec<_>) = (0..tier(300, 600))
         .map(Path::draw)
+        // Few slow paths are roomy, and their percentile needs more than a few.
+        .filter(|path| path.is_roomy() || path.seed < tier(60, 600))
         .filter(|path| path.rate_bits <= tier(mbit(10), u64::MAX))
         .partition(Path::is_roomy);
     let (tenth, mean) = summary(&roomy);
