@@ -1,6 +1,6 @@
 //! Forward error correction saves round trips on lossy paths, and costs nothing on others.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,12 +13,13 @@ use aqueduct_testkit::{cases, tier};
 use crate::congestion::harness::{drop_tail, mbit, ms, secs};
 use crate::secure::identities::Identities;
 
-/// Writes a message at each interval, and records when its echo is complete.
+/// Writes a message at each interval, and records when each one that it reads is complete.
+#[derive(Clone)]
 struct Messages {
     size: usize,
     interval: Duration,
     count: u32,
-    start: Option<Time>,
+    start: Rc<OnceCell<Time>>,
     written: usize,
     read: usize,
     latencies: Rc<RefCell<Vec<Duration>>>,
@@ -30,7 +31,7 @@ impl App for Messages {
             return;
         }
         let (now, mut buffer) = (io.now(), vec![0; self.size]);
-        let start = *self.start.get_or_insert(now);
+        let start = *self.start.get_or_init(|| now);
         let due = |bytes: usize| start + self.interval * (bytes / self.size) as u32;
         while let Ok(len @ 1..) = io.read(&mut buffer[self.read % self.size..]) {
             let got = &buffer[self.read % self.size..][..len];
@@ -62,6 +63,10 @@ struct Run {
     interval: Duration,
     count: u32,
     configs: [Config; 2],
+    /// Each has its own host and links. An outage affects only the first.
+    clients: usize,
+    /// Whether the server times the messages of the first client, instead of echoing them.
+    is_one_way: bool,
     /// How long the path drops all packets, from the third second on.
     outage: Option<Duration>,
     /// How long the path drops all packets after every 1.26 s.
@@ -91,6 +96,8 @@ impl Run {
             interval: ms(interval),
             count: if size < 3_000 { 2_000 } else { 400 },
             configs: [Config::new(), Config::new()],
+            clients: 1,
+            is_one_way: false,
             outage: None,
             dropouts: None,
             faults: |link| link,
@@ -106,24 +113,37 @@ impl Run {
     fn run(&self) -> Outcome {
         let mut sim = Sim::new(aqueduct::sim::seed(self.seed));
         sim.trace_mut().keep(0);
-        let [client, server] = ["client", "server"].map(|name| sim.add_host(name));
-        for (from, to) in [(client, server), (server, client)] {
+        let hosts =
+            Vec::from_iter((0..self.clients).map(|it| sim.add_host(&format!("client{it}"))));
+        let (client, server) = (hosts[0], sim.add_host("server"));
+        for (from, to) in hosts.iter().flat_map(|&it| [(it, server), (server, it)]) {
             let queue = sim.add_bottleneck(self.bottleneck.clone());
             let link = (self.faults)(Link::new().delay(self.rtt / 2).mtu(1_472));
             sim.link_one_way(from, to, link.loss(self.loss.clone()).through(queue));
         }
         let latencies = Rc::<RefCell<Vec<Duration>>>::default();
-        let messages = Messages {
+        let messages = || Messages {
             size: self.size,
             interval: self.interval,
             count: self.count,
-            start: None,
+            start: Rc::default(),
             written: 0,
             read: 0,
             latencies: latencies.clone(),
         };
-        sim.listen(server, self.configs[1].clone(), Echo::default);
-        let key = sim.connect(client, server, self.configs[0].clone(), messages);
+        let first = messages();
+        let reader = Messages {
+            count: 0,
+            ..first.clone()
+        };
+        match self.is_one_way {
+            true => sim.listen(server, self.configs[1].clone(), move || reader.clone()),
+            false => sim.listen(server, self.configs[1].clone(), Echo::default),
+        };
+        let key = sim.connect(client, server, self.configs[0].clone(), first);
+        for &host in &hosts[1..] {
+            sim.connect(host, server, self.configs[0].clone(), messages());
+        }
         if let Some(outage) = self.outage {
             sim.run_for(secs(3));
             sim.partition(client, server);
@@ -137,7 +157,7 @@ impl Run {
             sim.run_for(dropout);
             sim.heal(client, server);
         }
-        let count = self.count as usize;
+        let count = self.count as usize * self.clients;
         assert!(sim.run_until(secs(3_600), |_| latencies.borrow().len() == count));
         let mut sorted = latencies.take();
         sorted.sort();
@@ -186,6 +206,38 @@ fn frequent_messages_share_their_repair_in_every_mode() {
         .run();
         assert!(outcome.cost <= 670 && outcome.p95 <= ms(100), "{outcome:?}");
     }
+}
+
+/// The receiver has nothing in flight, but must keep the data that a later repair packet refers to.
+#[test]
+fn one_way_stream_is_repaired_by_its_idle_receiver() {
+    let run = Run {
+        rtt: ms(300),
+        is_one_way: true,
+        count: 10_000,
+        ..Run::new(200, 20, 0.05)
+    };
+    let [with, without] = [run.run(), run.without_fec(0).run()].map(|it| it.p95);
+    assert!(
+        with <= ms(180) && without >= ms(450),
+        "{with:?}, {without:?}"
+    );
+}
+
+#[test]
+fn one_server_repairs_the_messages_of_many_hosts() {
+    let Identities { client, server, .. } = Identities::certificates(3_000, 3_000);
+    let run = Run {
+        configs: [client, server],
+        clients: tier(30, 1_000),
+        count: 500,
+        ..Run::new(200, 20, 0.05)
+    };
+    let [with, without] = [run.run(), run.without_fec(0).run()].map(|it| it.p95);
+    assert!(
+        with <= ms(110) && without >= ms(160),
+        "{with:?}, {without:?}"
+    );
 }
 
 /// A retransmission would add a whole RTT to a quarter of the messages.
