@@ -17,6 +17,11 @@ fn identity(node: u64) -> PeerIdentity {
 /// Runs a future on a new single-threaded runtime.
 fn block_on<F: Future>(future: F) -> F::Output {
     let _shared = solo::share_machine();
+    block_on_unguarded(future)
+}
+
+/// Like [`block_on`], for a caller that has the machine to itself.
+fn block_on_unguarded<F: Future>(future: F) -> F::Output {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build().unwrap().block_on(future)
 }

@@ -1,6 +1,6 @@
 //! Tests that other load would disturb. This module sorts last, so they delay no other test.
 
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, TryLockError};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use std::time::Duration;
 
 use crate::kv::cluster::{Cluster, run_unguarded};
@@ -12,14 +12,20 @@ pub(crate) fn share_machine() -> RwLockReadGuard<'static, ()> {
     MACHINE.read().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(crate) fn run_alone(test: impl Future<Output = ()> + Send + 'static) {
+/// Waits until no other test runs a cluster or a simulation, and keeps them from starting.
+pub(crate) fn own_machine() -> RwLockWriteGuard<'static, ()> {
     // A blocking `write` would deadlock with a test that shares the machine twice.
-    let _alone = loop {
+    loop {
         match MACHINE.try_write() {
+            Ok(guard) => return guard,
+            Err(TryLockError::Poisoned(error)) => return error.into_inner(),
             Err(TryLockError::WouldBlock) => std::thread::park_timeout(Duration::from_millis(50)),
-            guard => break guard,
         }
-    };
+    }
+}
+
+pub(crate) fn run_alone(test: impl Future<Output = ()> + Send + 'static) {
+    let _alone = own_machine();
     run_unguarded(Box::pin(test));
 }
 

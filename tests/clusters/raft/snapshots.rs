@@ -18,10 +18,12 @@ use openraft::testing::log_id;
 use openraft::{BasicNode, RaftNetwork, RaftNetworkFactory, SnapshotMeta, Vote};
 use tokio::sync::Notify;
 
+use crate::block_on_unguarded;
 use crate::raft::cluster::{cluster, leader, write};
 use crate::raft::faulty_disk::FaultyDisk;
 use crate::raft::node::{Cuts, Node, STEP_TIMEOUT};
 use crate::raft::{Types, block_on, identity};
+use crate::solo::own_machine;
 
 #[test]
 fn r13_follower_behind_purged_log_gets_snapshot() {
@@ -63,7 +65,9 @@ fn r13_follower_behind_purged_log_gets_snapshot() {
 #[test]
 fn r17_large_entries_during_snapshot_cause_no_election() {
     let mib = std::env::var("RAFT_SNAPSHOT_MIB").map_or(tier(16, 32), |mib| mib.parse().unwrap());
-    block_on(async move {
+    // The three nodes share one thread, which must handle each entry within an election timeout.
+    let _alone = own_machine();
+    block_on_unguarded(async move {
         let cuts = Cuts::default();
         let mut nodes = cluster(3, &cuts).await;
         let (mut written, at) = (Vec::new(), leader(&nodes).await);
