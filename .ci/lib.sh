@@ -67,7 +67,8 @@ need_apt() {
 # need_crate NAME VERSION
 need_crate() {
     command -v "$1" || CARGO_PROFILE_DEV_DEBUG=false CARGO_TARGET_DIR=$tools/build \
-        cargo install "$1" --version "$2" --debug --locked --root "$tools"
+        cargo install "$1" --version "$2" --debug --locked --root "$tools" \
+        --config 'profile.dev.package."*".opt-level=0'
 }
 
 # need_conda NAME SPEC...: installs conda-forge packages and puts them first on the PATH.
