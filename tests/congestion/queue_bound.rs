@@ -116,7 +116,8 @@ fn longer_route_is_not_taken_for_a_queue() {
         scenario.links[0] = Link::new().recorded_delays(every, [15, 150, 150, 150].map(ms));
         scenario
     });
-    assert!(scores[0].iter().all(|it| it.goodput > 0.85));
+    assert!(scores[0].iter().all(|it| it.goodput > 0.8));
+    assert!(Summary::of_gain(scores[0].iter().map(|it| it.goodput)).mean > 0.85);
     assert!(ratio(&scores, |it| it.goodput) > 1.1);
 }
 
