@@ -120,7 +120,7 @@ fn drawn_paths_reach_most_of_their_capacity() {
     let (roomy, small): (Vec<_>, Vec<_>) = (0..tier(300, 600))
         .map(Path::draw)
         // Few slow paths are roomy, and their percentile needs more than a few.
-        .filter(|path| path.is_roomy() || path.seed < tier(60, 600))
+        .filter(|path| path.is_roomy() || path.seed < tier(180, 600))
         .filter(|path| path.rate_bits <= tier(mbit(10), u64::MAX))
         .partition(Path::is_roomy);
     let (tenth, mean) = summary(&roomy);
