@@ -206,7 +206,9 @@ fn few_connections_probe_a_silent_peer() {
     assert!((1..=4).contains(&trying_after(ms(1_500))));
     assert!((5..100).contains(&trying_after(ms(9_500))));
     crowd.sim.heal(crowd.hosts[0], crowd.server);
-    assert!(crowd.finish().slowest < ms(12_500));
+    let slowest = crowd.finish().slowest;
+    // The outage lasted 11 s, and probes are up to 2.5 s apart. The requests follow within a few RTTs.
+    assert!(slowest < ms(13_700), "{slowest:?}");
 }
 
 /// A full firewall table lets only one flow through, and no new one.
