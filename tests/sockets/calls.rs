@@ -439,7 +439,8 @@ fn server_cancels_handler_at_deadline_even_if_client_is_silent() {
             let len = stream.read(&mut buffer).expect("their HELLO");
             session.handle_bytes(Time::ZERO, &buffer[..len]);
         }
-        let timeout = Some(Duration::from_millis(50));
+        // The handler must start in this time even on a busy host, or the server skips the call.
+        let timeout = Some(Duration::from_secs(1));
         session
             .call(Time::ZERO, WAIT, Ext::default(), Bytes::new(), timeout)
             .expect("open");
