@@ -170,7 +170,7 @@ fn abandoned_call_cancels_its_handler() {
         // A call is also cancelled when its deadline expires, and when its connection closes.
         let maybe_executed = true;
         let sent_and_late = RpcError::Deadline { maybe_executed };
-        let mut timeout = Duration::from_millis(50);
+        let mut timeout = Duration::from_secs(1);
         loop {
             let options = CallOptions {
                 timeout: Some(timeout),
