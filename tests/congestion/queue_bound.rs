@@ -92,6 +92,7 @@ fn drain_on_a_constant_link_causes_no_second_overflow() {
 
 /// Single runs vary widely, so it takes many seeds to tell a lifted bound from a permanent one.
 #[test]
+#[ignore = "runs in the full tier"]
 fn bound_is_lifted_while_cubic_holds_the_queue() {
     let scores = compare(32, |seed| {
         let mut scenario = deep_queue(seed);

@@ -2,6 +2,7 @@ mod capacity;
 mod draft;
 mod head_start;
 mod limits;
+mod queue_bound;
 mod regressions;
 mod simulator;
 
