@@ -1,4 +1,4 @@
-//! The plots of goodput against loss and against delay, and of message latency, as SVG.
+//! The plots of the published tables, as SVG.
 
 use aqueduct_benchkit::figure::number;
 use plotters::prelude::*;
@@ -184,6 +184,67 @@ pub(crate) fn latency(groups: &[(&str, Vec<Bar>)]) -> Outcome<String> {
                 let inside = (end(median) - 4, y);
                 area.draw_text(&number(median, median), &font(&WHITE, HPos::Right), inside)?;
                 text_after(&format!("{} ms", number(p99, p99)), end(p99), y)?;
+            }
+        }
+        area.present()?;
+    }
+    Ok(svg)
+}
+
+/// One transfer: its least possible time, and the time of each transport.
+pub(crate) struct Times {
+    pub(crate) label: String,
+    pub(crate) floor: f64,
+    pub(crate) seconds: Vec<f64>,
+}
+
+/// Draws a line for each transfer, with a dot for each of the `transports`. The logarithmic scale
+/// ends at `limit`, where a transfer was stopped.
+pub(crate) fn transfers(transports: &[&str], rows: &[Times], limit: f64) -> Outcome<String> {
+    /// The x coordinates of the scale's ends, and the y coordinate of its first line.
+    const SCALE: (i32, i32, i32) = (290, 725, 62);
+    const ROW: i32 = 36;
+    // As in the other plots, CUBIC is light blue.
+    let colors = [COLORS[0], COLORS[1], COLORS[2], COLORS[4]];
+    let least = 0.8 * rows.iter().map(|it| it.floor).fold(limit, f64::min);
+    let (left, right, top) = SCALE;
+    let x = |seconds: f64| {
+        left + ((seconds / least).log(limit / least) * f64::from(right - left)) as i32
+    };
+    let bottom = top + ROW * rows.len() as i32 - ROW / 2;
+    let mut svg = String::new();
+    {
+        let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+        area.fill(&WHITE)?;
+        let title = "Seconds for a whole encrypted transfer (left is better)";
+        let area = area.margin(12, 0, 0, 0).titled(title, ("sans-serif", 22))?;
+        let line = |from, to, style: ShapeStyle| area.draw(&PathElement::new([from, to], style));
+        let floor_mark = |x, y| line((x, y - 9), (x, y + 9), BLACK.stroke_width(2));
+        let faint = BLACK.mix(0.1).stroke_width(1);
+        for tick in [0.5, 1.0, 2.0, 5.0, 10.0, 20.0, limit] {
+            let text = if tick < limit {
+                format!("{tick}")
+            } else {
+                format!("over {tick}")
+            };
+            line((x(tick), top - ROW / 2), (x(tick), bottom), faint)?;
+            area.draw_text(&text, &font(&BLACK, HPos::Center), (x(tick), bottom + LINE))?;
+        }
+        floor_mark(40, 20)?;
+        area.draw_text("Floor", &font(&BLACK, HPos::Left), (52, 20))?;
+        let mut legend = 125;
+        for (name, color) in transports.iter().zip(colors) {
+            area.draw(&Circle::new((legend, 20), 6, color.filled()))?;
+            area.draw_text(name, &font(&BLACK, HPos::Left), (legend + 12, 20))?;
+            legend += 45 + 7 * name.len() as i32;
+        }
+        for (row, y) in rows.iter().zip((top..).step_by(ROW as usize)) {
+            area.draw_text(&row.label, &font(&BLACK, HPos::Right), (left - 12, y))?;
+            line((left, y), (right, y), faint)?;
+            floor_mark(x(row.floor), y)?;
+            // Each transport has its own height, so that equal times hide no dot.
+            for ((&seconds, color), dy) in row.seconds.iter().zip(colors).zip([0, -6, 6, 0]).rev() {
+                area.draw(&Circle::new((x(seconds), y + dy), 6, color.filled()))?;
             }
         }
         area.present()?;

@@ -9,12 +9,14 @@ mod overload;
 mod recorded;
 mod replication;
 mod traces;
+mod transfers;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 use crate::table::Table;
 
 pub(crate) const ALL: &[Table] = &[
+    transfers::TABLE,
     lossy::LOSS,
     lossy::MESSAGES,
     congestion::DIFFICULT,

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use aqueduct_transports::duplex::{Counters, Duplex, kernel_counters};
 use serde::{Deserialize, Serialize};
@@ -95,6 +95,25 @@ fn timed(
         retransmitted: retransmitted as f64 / sent.max(1) as f64,
         info: connection.describe(),
     })
+}
+
+/// Connects, sends `bytes`, and waits for the response. The server prints the time.
+pub(crate) fn transfer(to: SocketAddr, stack: &Stack, bytes: u64) -> io::Result<()> {
+    const SEED: u64 = 1;
+    let started = SystemTime::now();
+    let mut connection = stack.connect(to)?;
+    let mut buffer = vec![0; WRITE];
+    for offset in (0..bytes).step_by(WRITE) {
+        let content = &mut buffer[..WRITE.min((bytes - offset) as usize)];
+        fill(SEED, offset, content);
+        match offset {
+            0 => Order::Whole { bytes, started }.write(SEED, content, &mut connection)?,
+            _ => connection.write_all(content)?,
+        }
+    }
+    // Without the end of the stream, Nagle's algorithm could hold the last bytes back.
+    connection.finish_writing()?;
+    Answer::read(&mut connection).map(drop)
 }
 
 /// Writes test data until `done` is set or a write fails.

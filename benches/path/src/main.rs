@@ -3,7 +3,7 @@
 //!
 //! `path run PLAN --out RESULTS.jsonl` measures, and resumes an interrupted run. It needs root, and
 //! uses `benches/linkem` unless `LINKEM` names another program. `path replay LIST` measures recorded
-//! links. `path flows` and `path latency` are the clients of one measurement.
+//! links. `path flows`, `path transfer` and `path latency` are the clients of one measurement.
 
 mod client;
 mod content;
@@ -88,6 +88,14 @@ enum Command {
         times: u32,
         stack: Stack,
     },
+    /// Send a number of bytes to a server, which prints how long that took
+    Transfer {
+        #[arg(long)]
+        to: SocketAddr,
+        #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+        bytes: u64,
+        stack: Stack,
+    },
     /// Run concurrent flows to a server
     Flows {
         #[arg(long)]
@@ -167,6 +175,10 @@ fn execute(command: Command) -> io::Result<()> {
                 Duration::from_millis(interval),
                 times,
             )?)
+        }
+        Command::Transfer { to, bytes, stack } => {
+            let _tunnel = tunnel(to, std::slice::from_ref(&stack))?;
+            client::transfer(to, &stack, bytes)
         }
         Command::Flows {
             to,

@@ -9,7 +9,7 @@ use aqueduct_benchkit::statistics::percentile;
 use crate::client::Flow;
 use crate::path::Ends;
 use crate::plan::Work;
-use crate::serve::Progress;
+use crate::serve::{Progress, Transfer};
 
 /// The metric that counts how often the emulator fell behind.
 pub(crate) const OVERRUNS: &str = "Emulator overruns";
@@ -27,7 +27,7 @@ pub(crate) fn measure(work: &Work, options: &[String], certificate: &Path) -> io
     };
     let (lines, link) = ends.run(options)?;
     let late = || io::Error::other(format!("no result within {limit} s"));
-    let first = lines.first().ok_or_else(late)?;
+    let first = || lines.first().ok_or_else(late);
     let overflowed = link.drop_queue as f64;
     let mut metrics = Metrics::from([
         ("Median queuing, ms", link.queue_p50_us as f64 / 1e3),
@@ -40,7 +40,7 @@ pub(crate) fn measure(work: &Work, options: &[String], certificate: &Path) -> io
     ]);
     match *work {
         Work::Flows { .. } => {
-            let flows: Vec<Flow> = serde_json::from_str(first)?;
+            let flows: Vec<Flow> = serde_json::from_str(first()?)?;
             let total: f64 = flows.iter().map(|flow| flow.goodput).sum();
             metrics.extend([
                 ("Mbit/s", total),
@@ -50,8 +50,11 @@ pub(crate) fn measure(work: &Work, options: &[String], certificate: &Path) -> io
         Work::Goodput { from, until, .. } => {
             metrics.insert("Mbit/s", goodput(&lines, from, until)?);
         }
+        Work::Transfer { limit, .. } => {
+            metrics.insert("Seconds", transfer_time(&lines, limit as f64)?);
+        }
         Work::Latency { .. } => {
-            let mut seconds: Vec<f64> = serde_json::from_str(first)?;
+            let mut seconds: Vec<f64> = serde_json::from_str(first()?)?;
             seconds.sort_by(f64::total_cmp);
             metrics.extend([
                 ("Median echo, ms", percentile(&seconds, 50) * 1e3),
@@ -80,6 +83,18 @@ fn goodput(lines: &[String], from: u64, until: u64) -> io::Result<f64> {
         }
     };
     Ok((received(until)? - received(from)?) as f64 * 8e-6 / (until - from) as f64)
+}
+
+/// Returns the seconds of the server's [`Transfer`], or `limit` if it did not end by then.
+fn transfer_time(lines: &[String], limit: f64) -> io::Result<f64> {
+    let Some(line) = lines.first() else {
+        return Ok(limit);
+    };
+    let Transfer { seconds, intact } = serde_json::from_str(line)?;
+    match intact {
+        true => Ok(seconds.min(limit)),
+        false => Err(io::Error::other("the content arrived altered or in part")),
+    }
 }
 
 fn server_arguments(work: &Work) -> Vec<String> {
@@ -115,6 +130,17 @@ fn client_arguments(work: &Work) -> (Vec<String>, u64) {
             (
                 vec!["flows".to_owned(), stack.to_string(), duration],
                 until + 1,
+            )
+        }
+        Work::Transfer {
+            stack,
+            megabytes,
+            limit,
+        } => {
+            let size = format!("--bytes={}", megabytes * 1_000_000);
+            (
+                vec!["transfer".to_owned(), stack.to_string(), size],
+                limit + 1,
             )
         }
         Work::Latency {

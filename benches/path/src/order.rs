@@ -1,7 +1,7 @@
 //! The request that starts a flow, and the server's response that ends it.
 
 use std::io::{self, Read, Write};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The client's request, which determines when the flow ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,6 +11,9 @@ pub(crate) enum Order {
     Timed { skip: Duration, until: Duration },
     /// The server echoes all data.
     Echo,
+    /// The server reads `bytes`, prints the seconds since `started`, and then responds. Both ends
+    /// run on one machine, so they share the clock.
+    Whole { bytes: u64, started: SystemTime },
 }
 
 /// The server's report on the data that it received.
@@ -31,6 +34,10 @@ impl Order {
         let (kind, first, second) = match self {
             Order::Timed { skip, until } => (0, skip.as_nanos() as u64, until.as_nanos() as u64),
             Order::Echo => (1, 0, 0),
+            Order::Whole { bytes, started } => {
+                let since = started.duration_since(UNIX_EPOCH);
+                (2, bytes, since.map_err(io::Error::other)?.as_nanos() as u64)
+            }
         };
         let mut text = Vec::with_capacity(32 + content.len());
         for value in [kind, seed, first, second] {
@@ -49,6 +56,10 @@ impl Order {
                 until: Duration::from_nanos(second),
             },
             1 => Order::Echo,
+            2 => Order::Whole {
+                bytes: first,
+                started: UNIX_EPOCH + Duration::from_nanos(second),
+            },
             _ => return Err(io::Error::other("the client speaks another protocol")),
         };
         Ok((order, seed))

@@ -29,6 +29,12 @@ pub(crate) enum Work {
     /// One flow, measured by what the server reads between two seconds. A flow that stalls has a
     /// result too.
     Goodput { stack: Stack, from: u64, until: u64 },
+    /// One connect and upload. It is stopped after `limit` seconds, and then counts with that time.
+    Transfer {
+        stack: Stack,
+        megabytes: u64,
+        limit: u64,
+    },
     /// Echoed messages sent every `interval` milliseconds.
     Latency {
         stack: Stack,
@@ -60,10 +66,11 @@ impl Task {
         rate.min(packets * PACKET_KBIT / rtt)
     }
 
-    /// Returns the case of its records: the path, and any messages.
+    /// Returns the case of its records: the path, and any size or messages.
     pub(crate) fn case(&self) -> String {
         match &self.work {
             Work::Flows { .. } | Work::Goodput { .. } => self.path.to_string(),
+            Work::Transfer { megabytes, .. } => format!("{}; {megabytes} MB", self.path),
             Work::Latency {
                 bytes, interval, ..
             } => format!("{}; echo of {bytes} B every {interval} ms", self.path),
@@ -80,9 +87,9 @@ impl Work {
     pub(crate) fn stacks(&self) -> &[Stack] {
         match self {
             Work::Flows { stacks, .. } => stacks,
-            Work::Goodput { stack, .. } | Work::Latency { stack, .. } => {
-                std::slice::from_ref(stack)
-            }
+            Work::Goodput { stack, .. }
+            | Work::Transfer { stack, .. }
+            | Work::Latency { stack, .. } => std::slice::from_ref(stack),
         }
     }
 }

@@ -40,6 +40,30 @@ pub(crate) fn loss(seconds: u64) -> Vec<Task> {
     paths.into_iter().flat_map(tasks).collect()
 }
 
+/// Returns the time of whole transfers on long paths, each of at most `limit` seconds.
+pub(crate) fn transfers(limit: u64) -> Vec<Task> {
+    let mut tasks = Vec::new();
+    for (megabytes, rate, rtt) in [
+        (1, 100.0, 200.0),
+        (10, 100.0, 200.0),
+        (10, 20.0, 600.0),
+        (100, 250.0, 600.0),
+    ] {
+        for loss in [0.0, 2.0] {
+            let names = ["aqueduct:secure", "tls:bbr", "quinn:bbr", "tls:cubic"];
+            tasks.extend(names.map(|name| Task {
+                path: Path::new(rate, rtt, loss, 1.0),
+                work: Work::Transfer {
+                    stack: stack(name),
+                    megabytes,
+                    limit,
+                },
+            }));
+        }
+    }
+    tasks
+}
+
 /// Returns the latency of small and large echoes on the encrypted transports.
 pub(crate) fn messages(seconds: u64) -> Vec<Task> {
     // The large messages exceed the rate that CUBIC reaches on this path.

@@ -26,6 +26,8 @@ const STAGGER: Duration = Duration::from_millis(1_700);
 pub(crate) enum Plan {
     /// Encrypted transports under increasing random loss
     Loss,
+    /// Whole encrypted transfers on long paths, with and without loss
+    Transfers,
     /// Echoes on encrypted transports under loss
     Messages,
     /// Jitter, short queues, heavy loss and fast paths
@@ -41,6 +43,7 @@ impl Plan {
     fn tasks(self, seed: u64, seconds: u64) -> Vec<Task> {
         match self {
             Plan::Loss => published::loss(seconds),
+            Plan::Transfers => published::transfers(seconds),
             Plan::Messages => published::messages(seconds),
             Plan::Difficult => published::difficult(seconds),
             Plan::Competition => published::competition(seconds),

@@ -29,6 +29,14 @@ pub(crate) struct Progress {
     pub(crate) altered: bool,
 }
 
+/// The end of a whole transfer.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Transfer {
+    /// The time from the start of the client's connect until the server has read the last byte.
+    pub(crate) seconds: f64,
+    pub(crate) intact: bool,
+}
+
 /// Prints the [`Progress`] once per second. Unlike a flow's answer, it also covers a stalled flow.
 pub(crate) fn print_progress() -> io::Result<()> {
     let begin = Instant::now();
@@ -90,6 +98,16 @@ fn serve(connection: &mut dyn Duplex) -> io::Result<()> {
                 ALTERED.fetch_or(!checker.is_right(), Ordering::Relaxed);
             }
             answer(&checker, before)
+        }
+        Order::Whole { bytes, started } => {
+            let mut checker = Checker::new(seed);
+            while checker.total() < bytes && take(connection, &mut checker, &mut buffer)? > 0 {}
+            let transfer = Transfer {
+                seconds: started.elapsed().map_err(io::Error::other)?.as_secs_f64(),
+                intact: checker.is_right() && checker.total() == bytes,
+            };
+            println!("{}", serde_json::to_string(&transfer)?);
+            answer(&checker, 0)
         }
     };
     answer.write(connection)?;
