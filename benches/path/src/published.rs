@@ -66,12 +66,18 @@ pub(crate) fn transfers(limit: u64) -> Vec<Task> {
 
 /// Returns the latency of small and large echoes on the encrypted transports.
 pub(crate) fn messages(seconds: u64) -> Vec<Task> {
+    let random = Path::new(10.0, 80.0, 5.0, 1.0);
+    let bursts = Path { burst: 3, ..random };
     // The large messages exceed the rate that CUBIC reaches on this path.
-    let workloads = [(200, 20, &ENCRYPTED[..]), (20_000, 100, &ENCRYPTED[..4])];
+    let workloads = [
+        (random, 200, 20, &ENCRYPTED[..]),
+        (random, 20_000, 100, &ENCRYPTED[..4]),
+        (bursts, 200, 20, &ENCRYPTED[..4]),
+    ];
     let mut tasks = Vec::new();
-    for (bytes, interval, names) in workloads {
+    for (path, bytes, interval, names) in workloads {
         tasks.extend(names.iter().map(|name| Task {
-            path: Path::new(10.0, 80.0, 5.0, 1.0),
+            path,
             work: Work::Latency {
                 stack: stack(name),
                 bytes,

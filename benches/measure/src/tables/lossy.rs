@@ -74,10 +74,16 @@ pub(super) const MESSAGES: Table = Table {
 
 const SMALL: &str = "10 Mbit/s, 80 ms, 1 BDP, 5% loss; echo of 200 B every 20 ms";
 const LARGE: &str = "10 Mbit/s, 80 ms, 1 BDP, 5% loss; echo of 20000 B every 100 ms";
+const BURSTS: &str = "10 Mbit/s, 80 ms, 1 BDP, 5% loss in bursts of 3; echo of 200 B every 20 ms";
 /// The heading and the case of each group of rows, and the transports that run it.
 const ECHOES: &[(&str, &str, &[Stack])] = &[
     ("200 B every 20 ms", SMALL, &STACKS),
     ("20 kB every 100 ms", LARGE, STACKS.split_at(4).0),
+    (
+        "200 B every 20 ms, loss in bursts",
+        BURSTS,
+        STACKS.split_at(4).0,
+    ),
 ];
 
 fn messages(results: &Results) -> Outcome<Vec<Part>> {
@@ -93,7 +99,9 @@ fn messages(results: &Results) -> Outcome<Vec<Part>> {
             let (median, p99) = (median.median(), p99.median());
             bars.push(Bar { label, median, p99 });
         }
-        groups.push((heading, bars));
+        if case != BURSTS {
+            groups.push((heading, bars));
+        }
     }
     let [ours, tcp, ..] = STACKS.map(|it| results.figure(SMALL, it.0, "Bytes per message"));
     let caption = format!(
