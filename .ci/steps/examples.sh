@@ -20,7 +20,7 @@ step_examples() {
         file_transfer) file_between "$bin" "$bin" ;;
         kv)
             need_apt curl curl
-            timeout 120 "$bin/kv" demo --rounds 1
+            timeout 120 "$bin/kv" demo --rounds 1 --json | python3 -m json.tool --json-lines | grep '"lost": 0'
             timeout 300 tests/shell/kv_cli.sh "$bin/kv"
             ;;
         chain)

@@ -10,17 +10,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aqueduct_kv::{Consistency, KvClient};
+use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::cli::Nodes;
+use crate::cluster::output::{Done, Output};
 
 /// The timeout for each step of the demonstration.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-pub(crate) async fn run(rounds: u32, port: u16, fast: bool) -> Result<(), Box<dyn Error>> {
+pub(crate) async fn run(rounds: u32, port: u16, fast: bool, out: Output) -> Done {
     let folder = std::env::temp_dir().join(format!("aqueduct-kv-{}", std::process::id()));
-    let result = demonstrate(rounds, port, fast, &folder).await;
+    let result = demonstrate(rounds, port, fast, &folder, out).await;
     std::fs::remove_dir_all(&folder)?;
     result
 }
@@ -30,7 +32,8 @@ async fn demonstrate(
     port: u16,
     fast: bool,
     folder: &Path,
-) -> Result<(), Box<dyn Error>> {
+    out: Output,
+) -> Done {
     let mut cluster = Cluster::start(port, fast, folder.to_owned())?;
     let nodes = Nodes {
         nodes: cluster.addresses.values().cloned().collect(),
@@ -49,10 +52,12 @@ async fn demonstrate(
         cluster.kill(leader)?;
         wait_for(&written, 1).await?;
         let gap = begin.elapsed();
-        println!(
+        let text = format!(
             "round {round}: leader {leader} killed, next acknowledged write after {} ms",
             gap.as_millis()
         );
+        let object = json!({ "round": round, "id": leader, "seconds": gap.as_secs_f64() });
+        out.print(text, object)?;
         gaps.push(gap);
         cluster.launch(leader)?;
     }
@@ -60,13 +65,19 @@ async fn demonstrate(
     let _ = writer.await;
     gaps.sort_unstable();
     if let (Some(median), Some(longest)) = (gaps.get(gaps.len() / 2), gaps.last()) {
-        println!(
+        let text = format!(
             "time to the next acknowledged write: median {} ms, longest {} ms",
             median.as_millis(),
             longest.as_millis()
         );
+        let (median, longest) = (median.as_secs_f64(), longest.as_secs_f64());
+        let object = json!({ "median_seconds": median, "longest_seconds": longest });
+        out.print(text, object)?;
     }
-    verify(&nodes.connect().await?, written.load(Ordering::SeqCst)).await
+    let written = written.load(Ordering::SeqCst);
+    verify(&nodes.connect().await?, written).await?;
+    let text = format!("{written} writes were acknowledged; no acknowledged write lost");
+    out.print(text, json!({ "acknowledged": written, "lost": 0 }))
 }
 
 /// Writes `demo/N` for N = 0, 1, ..., and counts the acknowledged writes in `written`.
@@ -120,7 +131,6 @@ async fn verify(client: &KvClient, written: u64) -> Result<(), Box<dyn Error>> {
     if number < written {
         return Err(format!("{written} writes were acknowledged, but {number} are stored").into());
     }
-    println!("{written} writes were acknowledged; no acknowledged write lost");
     Ok(())
 }
 

@@ -53,6 +53,6 @@ async fn execute(command: Command, out: Output) -> Done {
             seconds,
             nodes,
         } => bench::run(clients, seconds, &nodes, out).await,
-        Command::Demo { rounds, port, fast } => demo::run(rounds, port, fast).await,
+        Command::Demo { rounds, port, fast } => demo::run(rounds, port, fast, out).await,
     }
 }
