@@ -2,6 +2,7 @@
 
 use aqueduct_benchkit::records::Records;
 use aqueduct_benchkit::statistics::row;
+use serde::Deserialize;
 
 use crate::Outcome;
 use crate::better::Better::Higher;
@@ -95,16 +96,21 @@ const DEMOS: [(&str, &str); 2] = [
 ];
 const KILLS: u64 = 9;
 
+/// The object that a demo prints after each kill.
+#[derive(Deserialize)]
+struct Kill {
+    round: u64,
+    seconds: f64,
+}
+
 /// Records the pauses that a demo reports. It is a part of the command, so it writes no records.
 fn demo(run: &Run<'_>, name: &str) -> Outcome<()> {
     run.once(name, |file| {
         let mut command = run.programs.command("aqueduct")?;
-        let text = output(command.args([name, "demo", &format!("--rounds={KILLS}")]))?;
-        let rounds = text.lines().filter(|line| line.starts_with("round "));
-        let pauses = rounds.filter_map(|line| line.strip_suffix(" ms")?.rsplit(' ').next());
+        let lines = output(command.args([name, "demo", "--json", &format!("--rounds={KILLS}")]))?;
         let mut records = Records::resume(file)?;
-        for (round, millis) in (1..).zip(pauses) {
-            records.add("kill", name, round, [("Pause, ms", millis.parse()?)])?;
+        for Kill { round, seconds } in lines.lines().flat_map(serde_json::from_str) {
+            records.add("kill", name, round, [("Pause, ms", seconds * 1e3)])?;
         }
         Ok(())
     })
