@@ -50,10 +50,11 @@ fn new_reno_shares_bandwidth_equally_with_reference_implementation() {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn cubic_shares_bandwidth_equally_with_reference_implementation() {
     for (n, path) in cases([(1, (tier(10, 20), ms(40), 1.0)), (4, (40, ms(40), 1.0))]) {
         // The ratio of two single flows varies by a tenth between runs, even if both are the reference.
-        let seeds = seeds(21, if n == 1 { tier(1, 12) } else { 1 });
+        let seeds = seeds(21, if n == 1 { 12 } else { 1 });
         let shares = Vec::from_iter(
             seeds.map(|it| share(it, &Congestion::Cubic, &reference_cubic(), n, path)),
         );
