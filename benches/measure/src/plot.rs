@@ -7,14 +7,15 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 use crate::Outcome;
 
 const SIZE: (u32, u32) = (760, 420);
-/// The color of each transport, from a palette for color-blind readers (Okabe and Ito).
+/// The color of each transport. The first five are from a palette for color-blind readers (Okabe
+/// and Ito). None is grey, which is left to legends.
 const COLORS: [RGBColor; 6] = [
     RGBColor(213, 94, 0),
     RGBColor(0, 114, 178),
     RGBColor(0, 158, 115),
     RGBColor(204, 121, 167),
     RGBColor(86, 180, 233),
-    RGBColor(90, 90, 90),
+    RGBColor(120, 94, 30),
 ];
 /// The distance in pixels between two lines of text.
 const LINE: i32 = 16;
@@ -33,8 +34,8 @@ pub(crate) fn goodput(lines: Vec<(&str, Vec<(f64, f64)>)>) -> Outcome<String> {
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         area.fill(&WHITE)?;
         let title = "Encrypted goodput on 100 Mbit/s and 40 ms (higher is better)";
-        let mut chart = ChartBuilder::on(&area)
-            .caption(title, ("sans-serif", 22))
+        let below = area.margin(12, 0, 0, 0).titled(title, ("sans-serif", 22))?;
+        let mut chart = ChartBuilder::on(&below)
             .margin(12)
             .margin_right(160)
             .x_label_area_size(44)
