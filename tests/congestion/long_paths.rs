@@ -5,7 +5,9 @@ use std::time::Duration;
 use aqueduct::config::{Config, EndpointConfig};
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
-use aqueduct::sim::{App, Bottleneck, ConnectionKey, HostId, Io, Link, Loss, Sim, seed, seeds};
+use aqueduct::sim::{
+    App, Bottleneck, ConnectionKey, Fate, HostId, Io, Link, Loss, Sim, seed, seeds,
+};
 use aqueduct_judge::{Kind, Score};
 use aqueduct_testkit::{cases, tier};
 
@@ -53,6 +55,15 @@ impl Path {
         );
         self.sim.now() - began
     }
+
+    /// Returns the time from the connect until the server has read the last byte.
+    fn upload(&mut self, [client, server]: [Config; 2], bytes: u64) -> Duration {
+        self.sim.listen(self.server, server, Transfer::sink);
+        let (began, key) = (self.sim.now(), self.start(client, Transfer::send(bytes)));
+        let is_read = |sim: &Sim| sim.peer(key).is_some_and(|it| sim.report(it).read == bytes);
+        assert!(self.sim.run_until(secs(60), is_read));
+        self.sim.now() - began
+    }
 }
 
 fn plaintext() -> [Config; 2] {
@@ -79,6 +90,41 @@ fn megabyte_takes_at_most_four_flights_in_every_mode() {
         let further = time(1_000_000) - time(1);
         assert!(further < ms(3 * 600 + 150), "{further:?}");
     }
+}
+
+/// A long path delivers a retransmitted SYN, so a secure server gets no RTT from the handshake.
+#[test]
+fn upload_is_as_fast_as_download_in_every_mode() {
+    let secure = [Identities::keys(), Identities::certificates(3_000, 3_000)];
+    let secure = secure.map(|it| [it.client, it.server]);
+    for configs in secure.into_iter().chain([plaintext()]) {
+        for (rtt, bytes) in [(ms(600), 1_000_000), (ms(250), 5_000_000)] {
+            let further = |transfer: fn(&mut Path, [Config; 2], u64) -> Duration| {
+                let time =
+                    |it| transfer(&mut Path::new(seed(1), link(100, rtt)), configs.clone(), it);
+                time(bytes) - time(1)
+            };
+            let (up, down) = (further(Path::upload), further(Path::download));
+            assert!(up < down + rtt / 2, "{up:?} up, {down:?} down at {rtt:?}");
+        }
+    }
+}
+
+/// The server takes no RTT from the packets that follow a lost one.
+#[test]
+fn upload_loses_few_round_trips_with_its_first_packet() {
+    let time = |is_lost: bool| {
+        let mut path = Path::new(seed(1), link(100, ms(100)));
+        path.sim.filter(path.client, path.server, move |it| {
+            match is_lost && it.index == 1 {
+                true => Fate::Drop,
+                false => Fate::Pass,
+            }
+        });
+        path.upload(plaintext(), 5_000_000)
+    };
+    let (with, without) = (time(true), time(false));
+    assert!(with < without + ms(3 * 100), "{with:?} and {without:?}");
 }
 
 #[test]

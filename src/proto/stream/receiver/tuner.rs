@@ -14,7 +14,8 @@
 //! handshake's RTT does not size the window, because it says nothing about busy endpoints.
 //!
 //! **RTT at a receiver.** A side that only receives gets no ACKs, and so no RTT samples after the
-//! handshake. While much data arrives, it occasionally sends a PROBE to get one.
+//! handshake. While much data arrives, it occasionally sends a PROBE to get one. A server often has
+//! none from the handshake either, because a long or lossy path makes the client retransmit.
 //!
 //! [`RecvCredit`]: crate::stream::RecvCredit
 
@@ -52,6 +53,9 @@ const LARGE_ON_LOOPBACK: u64 = 4_096;
 const LARGE: u64 = 1_000;
 /// A receiver probes for a new RTT sample once its last sample is this old.
 const SAMPLE_AGE_MAX: Nanos = Nanos::of(Duration::from_secs(1));
+/// A receiver without any RTT sample probes once this many packets' worth of data has arrived. That
+/// is less than an initial window, so the sample arrives with the sender's second flight.
+const FIRST_SAMPLE_PACKETS: u64 = 4;
 /// The receive window under memory pressure, in bytes. A few packets keep the stream moving.
 pub(crate) const SMALL_WINDOW: u32 = 16 << 10;
 
@@ -168,7 +172,8 @@ impl WindowTuner {
         } else {
             Nanos::ZERO
         };
-        let rtt = round.rtt.unwrap_or(SAMPLE_AGE_MAX).max(least);
+        // Without an RTT, each packet ends a round, so that the first sample takes effect at once.
+        let rtt = round.rtt.unwrap_or(Nanos::ZERO).max(least);
         let drained = round.read.since(self.read_at);
         self.count_large_rounds(&round, drained);
         let follows_pause = round.now.since(self.round_at) >= rtt * 2;
@@ -243,7 +248,11 @@ impl WindowTuner {
         let is_old = self
             .sampled_at
             .is_none_or(|at| round.now.since(at) >= SAMPLE_AGE_MAX);
-        let has_flowed = || round.received.since(self.received_at) >= round.window / 4;
+        let enough = match round.rtt {
+            Some(_) => round.window / 4,
+            None => FIRST_SAMPLE_PACKETS * round.mss,
+        };
+        let has_flowed = || round.received.since(self.received_at) >= enough;
         let flows = round.received > std::mem::replace(&mut self.received_before, round.received);
         let wants = is_old && has_flowed() && flows && self.max > self.initial;
         if wants {
