@@ -102,6 +102,8 @@ pub(crate) fn transfer(to: SocketAddr, stack: &Stack, bytes: u64) -> io::Result<
     const SEED: u64 = 1;
     let started = SystemTime::now();
     let mut connection = stack.connect(to)?;
+    // Nagle's algorithm could hold the last bytes back for a round trip.
+    connection.set_nodelay()?;
     let mut buffer = vec![0; WRITE];
     for offset in (0..bytes).step_by(WRITE) {
         let content = &mut buffer[..WRITE.min((bytes - offset) as usize)];
@@ -111,8 +113,6 @@ pub(crate) fn transfer(to: SocketAddr, stack: &Stack, bytes: u64) -> io::Result<
             _ => connection.write_all(content)?,
         }
     }
-    // Without the end of the stream, Nagle's algorithm could hold the last bytes back.
-    connection.finish_writing()?;
     Answer::read(&mut connection).map(drop)
 }
 
