@@ -27,13 +27,7 @@ pub(crate) async fn run(rounds: u32, port: u16, fast: bool, out: Output) -> Done
     result
 }
 
-async fn demonstrate(
-    rounds: u32,
-    port: u16,
-    fast: bool,
-    folder: &Path,
-    out: Output,
-) -> Done {
+async fn demonstrate(rounds: u32, port: u16, fast: bool, folder: &Path, out: Output) -> Done {
     let mut cluster = Cluster::start(port, fast, folder.to_owned())?;
     let nodes = Nodes {
         nodes: cluster.addresses.values().cloned().collect(),
