@@ -13,6 +13,8 @@ use crate::sim::{ms, secs};
 
 /// How long the faults last. The path is clean afterwards.
 pub(super) const FAULTY: Duration = Duration::from_secs(20);
+/// The longest wait in a bottleneck's queue. A wait beyond the user timeout would rightly end a stream.
+const QUEUING_SECONDS_MAX: u64 = 240;
 
 /// A one-time event during a transfer.
 #[derive(Clone, Copy, Debug)]
@@ -201,6 +203,7 @@ fn bottleneck(rng: &mut Rng, clean: &Link) -> Bottleneck {
     let rate = rate / rng.pick(&[1, 1, 2, 5]);
     let mut bottleneck = Bottleneck::new().rate_bits(rate);
     let queue = 1_500 * rng.pick(&[2, 10, 50, 200]);
+    let queue = queue.min(rate / 8 * QUEUING_SECONDS_MAX);
     bottleneck = bottleneck.queue_bytes(queue);
     if rng.chance(0.5) {
         bottleneck = bottleneck.mark_above(queue / rng.pick(&[2, 4, 20]));
