@@ -106,11 +106,12 @@ step_interop() {
     same_flags 0fa8c88 examples/{echo,file_transfer,kv}
     for release in "${releases[@]:1}"; do
         # The kv example of these releases is the command's `kv`.
-        same_flags "$release" examples/{echo,file_transfer} aqueduct
+        same_flags "$release" examples/{echo,file_transfer} aqueduct &
         length=short
         [[ " ${upgraded_releases[*]} " != *" $release "* ]] || length=long
         timeout 900 tests/shell/cli_interop.sh {"${bin[$release]}","${bin[current]}"}/aqueduct $length |
             sed "s/^/= $release: /"
+        wait $!
     done
 }
 

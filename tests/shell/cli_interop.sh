@@ -6,7 +6,8 @@ set -euo pipefail
 old=$(realpath "$1") new=$(realpath "$2") length=${3:-long}
 session() { "$(dirname "$0")/cli_session.sh" "${!1}" "${!2}" "$old" "$3" "$length" | sort -u; }
 
-for mode in plaintext secure; do
+compare() {
+    local mode=$1 expected actual pair
     expected=$(session old old $mode)
     for pair in "old new" "new old" "new new"; do
         actual=$(session $pair $mode)
@@ -16,4 +17,13 @@ for mode in plaintext secure; do
         fi
     done
     echo "the command interoperates in $mode mode, and keeps $(wc -l <<<"$expected") results of a $length session"
-done
+}
+
+# A session mostly waits, and has its own loopback address, so both modes run at the same time.
+compare plaintext &
+plaintext=$!
+compare secure &
+status=0
+wait $! || status=$?
+wait $plaintext || status=$?
+exit $status
