@@ -137,10 +137,11 @@ def take_logins():
 def processes():
     """Returns the command lines on both hosts, by process ID."""
     found = {}
-    for path in Path("/proc").glob("[0-9]*/cmdline"):
+    for path in Path("/proc").glob("[0-9]*"):
         try:
-            if line := path.read_text().replace("\0", " "):
-                found[int(path.parent.name)] = line
+            # An empty command line does not mean a zombie, because it is also empty during an exec.
+            if "State:\tZ" not in (path / "status").read_text():
+                found[int(path.name)] = (path / "cmdline").read_text().replace("\0", " ")
         except OSError:
             pass  # It has just ended.
     return found
