@@ -257,6 +257,10 @@ fn tunnel_survives_address_change_and_server_restart() {
         .sandbox
         .serve(&format!("tunnel serve {udp} --to {to} {SERVER}"))
         .0;
+    if cfg!(windows) {
+        // Under Wine, a socket of the relay receives nothing more after an ICMP error.
+        tunnel.relay.rebind();
+    }
     let [new_near, new_far] = tunnel.open();
     pass(&new_near, &new_far, 100_000);
     (&near).write_all(b"anyone?").unwrap();
