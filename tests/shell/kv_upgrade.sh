@@ -30,7 +30,7 @@ has_written() { (($(wc -l <acknowledged) >= $1)); }
 restart() {
     stop "$2"
     start "$1" "$2" $(node_keys "$2")
-    eventually has_written $(($(wc -l <acknowledged) + 10))
+    eventually has_written $(($(wc -l <acknowledged) + 50))
     eventually "$new" get "key/$(wc -l <acknowledged)" --eventual --nodes "$(at "$2")" $keys
 }
 
@@ -38,7 +38,7 @@ touch acknowledged
 for id in 1 2 3; do start "$old" $id $(node_keys $id); done
 write &
 writers=($!)
-eventually has_written 20
+eventually has_written 100
 lease=$("$new" lease grant 3600 --nodes "$all" $keys)
 for name in a b c d; do
     contend $name &
