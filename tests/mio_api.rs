@@ -127,13 +127,14 @@ fn refused_connect_raises_an_event_and_an_error() {
             .register(&mut stream, Token(1), Interest::WRITABLE)
             .unwrap();
         poll.poll(&mut events, None).unwrap();
-        assert!(
-            events
-                .iter()
-                .any(|event| event.token() == Token(1) && event.is_writable())
-        );
+        let first = events.iter().next().expect("an event");
+        assert!(first.token() == Token(1) && first.is_error(), "{first:?}");
         let error = stream.take_error().unwrap().expect("it was refused");
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+        // The kernel shows the error of a Unix socket before it frees the send buffer.
+        if !first.is_writable() {
+            expect(&mut poll, |it| it.token() == Token(1) && it.is_writable());
+        }
     });
 }
 
