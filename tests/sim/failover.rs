@@ -191,11 +191,13 @@ fn lost_trial_is_followed_by_another() {
     }
 }
 
+/// With the shortest waits that the jitter allows, 8 s hold nine timeouts and three trials. The first
+/// timeout sends a second packet if two are in flight.
 #[test]
 fn silent_server_gets_few_packets_at_times_that_differ() {
-    let mut last_times = std::collections::BTreeSet::new();
+    let (mut last_times, mut counts) = (std::collections::BTreeSet::new(), Vec::new());
     for (seed, config) in seeds(1, tier(20, 200)).zip(configs().into_iter().cycle()) {
-        for len in [100, 5_000] {
+        for (len, most) in [(100, 12), (5_000, 13)] {
             let mut session = Session::new(seed, Link::new().delay(ms(1) / 2), &config);
             let sent = Rc::new(Cell::new((0, session.sim.now())));
             let counter = sent.clone();
@@ -211,12 +213,17 @@ fn silent_server_gets_few_packets_at_times_that_differ() {
             session.sim.run_for(secs(8));
             let (count, last) = sent.get();
             assert!(
-                count - originals <= 12,
+                count - originals <= most,
                 "seed {seed}: {originals} of {count} for {len} bytes"
             );
             last_times.insert(last);
+            counts.push(count - originals);
         }
     }
+    assert!(
+        counts.iter().sum::<usize>() < 12 * counts.len(),
+        "{counts:?}"
+    );
     assert!(last_times.len() >= 20, "the timeouts have no jitter");
 }
 
