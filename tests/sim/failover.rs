@@ -434,7 +434,8 @@ fn reset_on_a_trial_is_ignored() {
         Fate::Replace(reset)
     });
     session.write(0, 100);
-    session.sim.run_for(secs(10));
+    // With the jitter of the timeouts, the fourth trial comes within 10.3 s, and the fifth after 14 s.
+    session.sim.run_for(secs(11));
     assert_eq!(session.trials(), 4);
     session.sim.unfilter(session.server, session.client);
     session.deliver_within(secs(2));
