@@ -98,14 +98,18 @@ fn is_fair(shares: &[f64]) -> bool {
         && outside(0.15, 0.85) == 0
 }
 
+/// Two runs are too few to judge the mean, but on this path each stays in the usual range.
 #[test]
 fn default_controller_leaves_cubic_its_share() {
+    let shares = shares_beside_cubic(&Congestion::Auto, (1.0, 10), 2);
+    assert!(shares.iter().all(|it| (0.25..=0.65).contains(it)));
+}
+
+#[test]
+#[ignore = "runs in the full tier"]
+fn default_controller_takes_about_half_beside_cubic() {
     for path in cases([(1.0, 10), (1.0, 1), (4.0, 10)]) {
-        assert!(is_fair(&shares_beside_cubic(
-            &Congestion::Auto,
-            path,
-            tier(2, 32)
-        )));
+        assert!(is_fair(&shares_beside_cubic(&Congestion::Auto, path, 32)));
     }
 }
 
