@@ -60,3 +60,4 @@ fuzz=false expect 1 'fuzz seeds soak' .ci/search 1h
 soak='test $SEARCH_SECONDS = 600' expect 0 'seeds soak' .ci/search 20m seeds soak
 expect 1 '' .ci/search 20
 expect 1 '' .ci/search 0s
+expect 1 '' .ci/search 1h demos
