@@ -33,9 +33,12 @@ input_hash() {
 
 # resume_steps [--again] [STEP...]
 resume_steps() {
-    local again='' step hash after old_hash verdict seconds start total=0 summary=() failed=()
-    if [ "${1-}" = --again ]; then again=1 && shift; fi
-    select_steps "$@"
+    local again='' names=() step hash after old_hash verdict seconds start
+    local total=0 spent=0 summary=() failed=()
+    for step; do
+        if [ "$step" = --again ]; then again=1; else names+=("$step"); fi
+    done
+    select_steps "${names[@]}"
     mkdir -p $records
     for step in "${steps[@]}"; do
         hash=$(input_hash "$step") old_hash='' verdict=''
@@ -46,7 +49,7 @@ resume_steps() {
             rm -f "$records/$step"
             start=$SECONDS verdict=passed
             run_step "$step" || { verdict=FAILED && failed+=("$step"); }
-            seconds=$((SECONDS - start)) after=$(input_hash "$step")
+            seconds=$((SECONDS - start)) spent=$((spent + seconds)) after=$(input_hash "$step")
             # The step has checked neither version of a file that changed while it ran.
             [ "$after" = "$hash" ] || hash=changed
             echo "$hash $verdict $seconds" >"$records/$step"
@@ -54,6 +57,6 @@ resume_steps() {
         summary+=("$step" "$seconds" "$verdict") total=$((total + seconds))
     done
     echo
-    printf '%-18s %6d s  %s\n' "${summary[@]}" total $total "of which $SECONDS s in this run"
+    printf '%-18s %6d s  %s\n' "${summary[@]}" total $total "of which $spent s in this run"
     [ ${#failed[@]} -eq 0 ] || fail "these steps failed: ${failed[*]}"
 }

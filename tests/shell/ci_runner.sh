@@ -34,6 +34,9 @@ grep -q '^demos .* s  FAILED' target/output
 expect 0 demos
 grep -q '^sweeps .* s  skipped' target/output
 expect 0 ''
+grep -q 'of which 0 s in this run' target/output
+demos='sleep 1' expect 0 demos .ci/full demos --again
+grep -qE '^total +([1-9][0-9]*) s  of which \1 s' target/output
 expect 0 demos .ci/run demos
 demos=false expect 1 demos .ci/run demos sweeps
 demos=false expect 1 demos .ci/full --again demos
