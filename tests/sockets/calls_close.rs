@@ -287,11 +287,9 @@ fn client_still_reads_response_after_its_writes_fail() {
         eventually("the reset has arrived", || {
             client.evidence().failure.is_some()
         });
-        for _ in 0..1_000 {
-            // Keep writing, so that the client's writer runs into the reset.
-            let _ = client.notify(9, "x".into());
-            thread::yield_now();
-        }
+        eventually("the client's writer has run into the reset", || {
+            matches!(client.notify(9, "x".into()), Err(RpcError::NotSent(_)))
+        });
         drop(open_gate);
         let response = second
             .recv()
