@@ -1,10 +1,10 @@
 //! Limits a client's concurrent handshakes by the rule of [`Waiting`].
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use portable_atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
