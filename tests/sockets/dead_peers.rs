@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use aqueduct::{Config, Listener, Stream, TcpMode};
@@ -94,17 +94,19 @@ fn survive_rejection(mode: &Mode, host: usize, hook: &str, duration: Duration) {
     let streams = connect(mode, THERE, 100);
     // Without the limit, every probe gets an error.
     let unlimited = "echo 0 >/proc/sys/net/ipv4/icmp_ratemask";
-    shell(
-        &link,
-        host,
-        &format!("{unlimited}; {}", reject(hook, "meta l4proto udp")),
-    );
+    let set = "nft 'table ip t { set rejected { type inet_proto; flags timeout; }; }'";
+    let rule = reject(hook, "meta l4proto @rejected");
+    shell(&link, host, &format!("{unlimited}; {set}; {rule}"));
+    // The kernel ends the rejection, because a busy host may need over a second to start `nft`.
+    let (start, seconds) = (Instant::now(), duration.as_secs());
+    let begin = format!("nft 'add element ip t rejected {{ udp timeout {seconds}s }}'");
+    shell(&link, host, &begin);
     for mut stream in &streams {
         stream.write_all(b"ping").expect("buffer space");
     }
-    assert_eq!(read_error(&streams[0], duration), ErrorKind::WouldBlock);
-    shell(&link, host, "nft flush ruleset");
-    streams.iter().for_each(expect_ping);
+    expect_ping(&streams[0]);
+    assert!(start.elapsed() >= duration, "nothing was rejected");
+    streams[1..].iter().for_each(expect_ping);
 }
 
 fn killed_client(mode: &Mode) {
