@@ -88,6 +88,7 @@ fn client_rejects(mode: &Mode) {
     survive_rejection(mode, 0, "output", Duration::from_secs(7));
 }
 
+#[expect(clippy::disallowed_methods, reason = "the rule expires in real time")]
 fn survive_rejection(mode: &Mode, host: usize, hook: &str, duration: Duration) {
     let link = enter_link();
     let _server = Peer::start(&link, "echo", mode);
