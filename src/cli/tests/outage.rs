@@ -279,6 +279,20 @@ fn stopping_an_idle_receiver_is_an_error_only_if_it_awaits_one_transfer() {
 }
 
 #[test]
+fn stopping_a_receiver_is_no_error_while_it_closes_a_failed_transfer() {
+    let sandbox = Sandbox::new();
+    let (receiver, address) = sandbox.serve("receive 127.0.0.1:0 --into inbox --insecure");
+    let mut stream = aqueduct::Stream::connect(address).unwrap();
+    stream.write_all(b"no preface").unwrap();
+    // After its report of the failure, the receiver waits for this stream to end.
+    std::io::copy(&mut stream, &mut std::io::sink()).unwrap();
+    receiver.signal("TERM");
+    let output = receiver.finish();
+    assert!(output.stderr.contains("protocol violation"), "{output:?}");
+    output.expect(130, "stopped");
+}
+
+#[test]
 fn revoked_key_is_no_connect_error() {
     let sandbox = Sandbox::new();
     let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();

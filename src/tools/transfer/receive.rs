@@ -111,10 +111,11 @@ impl Receiver {
                     active += usize::from(start(stream, peer));
                 }
                 Event::Accepted(stream, peer) => self.refuse(&stream, peer),
-                Event::Finished(result) => {
+                // The sender's thread has reported any failure.
+                Event::Finished(_) => {
                     active -= 1;
                     if active == 0 && self.interrupt.is_requested() {
-                        return result.and(Err(Failure::Interrupted));
+                        break;
                     }
                 }
                 Event::Failed(failure) => return Err(failure),
