@@ -2,7 +2,6 @@
 
 mod command;
 mod congestion;
-mod instructions;
 mod local;
 mod lossy;
 mod overload;
@@ -27,7 +26,6 @@ pub(crate) const ALL: &[Table] = &[
     local::ENCRYPTED,
     overload::OVERLOAD,
     overload::FLEET,
-    instructions::TABLE,
     command::COMMAND,
     command::SSH,
     replication::ETCD,
