@@ -233,9 +233,10 @@ fn successive_connections(loss: f64, fec: bool, count: usize) -> (Vec<Duration>,
 
 #[test]
 fn earlier_connections_protect_a_new_one_against_loss() {
-    let count = tier(600, 5_000);
     let p99 = |fec, count| successive_connections(0.05, fec, count).0[count * 99 / 100];
-    let (protected, cold) = (p99(true, count), p99(false, count / 4));
+    // A dozen of the first connections can be slow, which must be less than 1% of the sample.
+    let protected = p99(true, tier(2_000, 5_000));
+    let cold = p99(false, tier(150, 1_250));
     println!("seed 7: p99 {protected:?} with the cache, {cold:?} without");
     assert!(protected <= RTT * 5 && cold >= RTT * 10);
 }
