@@ -17,11 +17,13 @@ pub(crate) const TOOLS: &[(&str, &str)] = &[
     ("kcptun-server", "kcptun"),
     ("mosh", "mosh"),
     ("nft", "nftables"),
+    ("perf", "linux-perf"),
     ("python3", "python3"),
     ("redis-server", "redis-server"),
     ("rsync", "rsync"),
     ("ssh-keygen", "openssh-client"),
     ("sshd", "openssh-server"),
+    ("valgrind", "valgrind"),
 ];
 
 /// `--workspace` selects the same features for each program, so that they share their dependencies.
@@ -39,6 +41,7 @@ pub(crate) const BUILDS: &[(&str, &str)] = &[
     ("aqueduct-peers", COMPARISON),
     ("chain_versus_raft", BENCH),
     ("fleet", COMPARISON),
+    ("instructions", BENCH),
     ("linkem", LINKEM),
     ("overload", BENCH),
     ("sim_trace", "build --release --example"),

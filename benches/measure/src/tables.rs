@@ -2,6 +2,7 @@
 
 mod command;
 mod congestion;
+mod instructions;
 mod local;
 mod lossy;
 mod overload;
@@ -26,6 +27,7 @@ pub(crate) const ALL: &[Table] = &[
     local::ENCRYPTED,
     overload::OVERLOAD,
     overload::FLEET,
+    instructions::TABLE,
     command::COMMAND,
     command::SSH,
     replication::ETCD,
