@@ -140,7 +140,7 @@ pub struct Recovery {
     /// The probe timeout before a pause of the path or the peer, in nanoseconds. It is set until an
     /// RTT sample is that short again.
     pto_before_pause: Option<NonZeroU32>,
-    /// The low bits of the first packet that cannot have waited for the end of that pause.
+    /// The low bits of the first packet that cannot have waited for the end of the latest pause.
     first_after_pause: u32,
     /// The first packet sent after the first RTT sample. Older packets do not count toward
     /// persistent congestion. The value is that number plus one, so that the option fits in a word.

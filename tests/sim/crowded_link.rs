@@ -5,10 +5,10 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use aqueduct::sim::apps::Echo;
-use aqueduct::sim::{App, Io, Link, Loss, Rng, seeds};
+use aqueduct::sim::apps::{Echo, Transfer};
+use aqueduct::sim::{App, Bottleneck, Io, Link, Loss, Rng, seeds};
 use aqueduct::time::Time;
-use aqueduct::{Config, TcpMode};
+use aqueduct::{Config, Congestion, TcpMode};
 use aqueduct_testkit::tier;
 
 use crate::sim::never_worse::secure;
@@ -178,4 +178,43 @@ fn all_connections_find_a_small_mtu() {
             assert_eq!(pair.sim.info(key).map(|it| it.path_mtu), Some(548));
         }
     }
+}
+
+/// Returns the mean share of a half-duplex link that uploads deliver in their first two minutes.
+/// The queue holds 2 s, and fills only after the connections have measured the path.
+fn share_of_uploads(config: &Config, rate_bits: u64, count: usize) -> f64 {
+    const TIME: Duration = Duration::from_secs(120);
+    let share = |seed| {
+        let mut pair = Pair::new(seed, Link::new());
+        let (sim, client, server) = (&mut pair.sim, pair.client, pair.server);
+        let medium = Bottleneck::new().rate_bits(rate_bits);
+        let medium = sim.add_bottleneck(medium.queue_bytes(rate_bits / 4));
+        sim.link(client, server, Link::new().delay(ms(20)).through(medium));
+        sim.listen(server, config.clone(), Transfer::sink);
+        let mut keys = Vec::new();
+        for _ in 0..count {
+            let key = sim.connect(client, server, config.clone(), |_: &mut Io<'_>| {});
+            sim.run_for(ms(300));
+            assert!(sim.run_until(secs(10), |sim| sim.report(key).opened_at.is_some()));
+            keys.push(key);
+        }
+        sim.run_for(secs(2));
+        for key in keys {
+            sim.with(key, |io| io.write(&[7; 200_000]).expect("an open stream"));
+        }
+        sim.run_for(TIME);
+        let share = sim.bytes_delivered() as f64 * 8.0 / TIME.as_secs_f64() / rate_bits as f64;
+        println!("seed {seed}: {share:.3}");
+        share
+    };
+    let shares = Vec::from_iter(seeds(1, 8).map(share));
+    shares.iter().sum::<f64>() / shares.len() as f64
+}
+
+/// The queue's first RTT samples look like a pause, but the RTT never falls again.
+#[test]
+fn probes_after_a_pause_do_not_keep_a_slow_link_full() {
+    let config = Config::new().with_congestion(Congestion::Cubic);
+    let share = share_of_uploads(&config, 128_000, 100);
+    assert!(share > 0.48, "{share}");
 }

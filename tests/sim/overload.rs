@@ -120,9 +120,8 @@ fn loss_after_a_pause_costs_little_more_than_the_pause() {
 }
 
 /// Linux frees the space of a socket in large steps, so a server that has resumed still drops the
-/// responses to its first ACKs.
-#[test]
-fn data_that_a_paused_server_dropped_is_soon_retransmitted() {
+/// responses to its first ACKs. The path's delay rises by `rise` well before the pause.
+fn assert_dropped_data_is_soon_retransmitted(rise: Duration) {
     let configs = [Config::new(), secure()].into_iter();
     for (config, backlog) in configs.flat_map(|it| [(it.clone(), 1), (it, 6)]) {
         let Pair {
@@ -137,15 +136,32 @@ fn data_that_a_paused_server_dropped_is_soon_retransmitted() {
             sim.run_for(ms(5));
         };
         sim.run_for(secs(1));
+        if !rise.is_zero() {
+            sim.change_link(server, client, |link| link.delay(ms(1) + rise));
+            for _ in 0..20 {
+                write(&mut sim);
+                sim.run_for(rise * 2);
+            }
+        }
         // The slow link stands for the socket, whose backlog is acknowledged in several parts.
         sim.hold(client, server, secs(5));
         (0..backlog).for_each(|_| write(&mut sim));
         sim.partition_one_way(client, server);
         write(&mut sim);
-        sim.run_for(ms(5_150));
+        sim.run_for(ms(5_150) + rise);
         sim.heal(client, server);
         let is_acked = |sim: &Sim| sim.connection(key).is_some_and(|it| it.is_all_acked());
         assert!(!is_acked(&sim));
-        assert!(sim.run_until(ms(500), |sim| is_acked(sim)));
+        assert!(sim.run_until(ms(500) + rise * 2, |sim| is_acked(sim)));
     }
+}
+
+#[test]
+fn data_that_a_paused_server_dropped_is_soon_retransmitted() {
+    assert_dropped_data_is_soon_retransmitted(Duration::ZERO);
+}
+
+#[test]
+fn lasting_rise_of_the_rtt_does_not_hide_a_later_pause() {
+    assert_dropped_data_is_soon_retransmitted(ms(700));
 }

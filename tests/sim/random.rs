@@ -439,6 +439,12 @@ fn deferred_fast_handshake_gives_no_rtt_sample_below_that_of_the_path() {
     });
 }
 
+/// The probes of 17 connections filled a half-duplex link of 20 kbit/s, and kept its RTT high.
+#[test]
+fn connections_on_a_crowded_link_finish_after_a_pause() {
+    run(&Scenario::random(16_521_851_254_763_159_601));
+}
+
 fn run_all(security: Option<&Security>) {
     let all: Vec<u64> = seeds(1, scenario_count()).collect();
     let threads = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);

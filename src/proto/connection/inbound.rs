@@ -294,7 +294,8 @@ impl Connection {
                     self.reach.request_probe();
                 }
                 // The peer may acknowledge its backlog in several parts.
-                let is_backlog = timeouts > 0 || is_in_first_step;
+                let is_backlog =
+                    is_in_first_step || timeouts > 0 && !self.recovery.has_ack_after_pause();
                 if is_backlog && block.fields.ack_offset < self.sender.sent_end() {
                     self.recovery.repeat_pause_probe();
                 }

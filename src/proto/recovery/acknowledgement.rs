@@ -185,18 +185,29 @@ impl Recovery {
     /// connections that kept timing out would refill it with their probes.
     #[inline(always)]
     fn track_pause(&mut self, number: PacketNumber, rtt: Nanos, pto: Nanos) {
-        let is_later = || low_u32(number.get()).wrapping_sub(self.first_after_pause) < 1 << 31;
         match self.pto_before_pause {
-            Some(before) if rtt <= Nanos(before.get().into()) && is_later() => {
+            Some(before) if rtt <= Nanos(before.get().into()) && self.is_after_pause(number) => {
                 self.pto_before_pause = None;
                 self.rtt.restart();
             }
-            None if rtt > pto + PAUSE_MIN => {
+            before if rtt > pto + PAUSE_MIN => {
                 self.first_after_pause = low_u32(self.next_number().get());
-                self.pto_before_pause = NonZeroU32::new(pto.0.try_into().unwrap_or(u32::MAX));
+                let pto = NonZeroU32::new(pto.0.try_into().unwrap_or(u32::MAX));
+                self.pto_before_pause = before.or(pto);
             }
             _ => {}
         }
+    }
+
+    /// Returns whether this packet was sent after the latest pause was measured.
+    fn is_after_pause(&self, number: PacketNumber) -> bool {
+        low_u32(number.get()).wrapping_sub(self.first_after_pause) < 1 << 31
+    }
+
+    /// Returns whether the peer has acknowledged a packet that was sent after the latest pause. If
+    /// the RTT is still high then, its cause is a queue or a longer route.
+    pub(crate) fn has_ack_after_pause(&self) -> bool {
+        self.largest_acked.is_some_and(|it| self.is_after_pause(it))
     }
 
     /// Returns whether the timers are still lengthened by a pause.

@@ -26,7 +26,7 @@ pub(crate) const STEADY_ACK_DELAY: Nanos = Nanos::of(Duration::from_millis(50));
 /// A burst of loss that takes the whole window is noticed only once a probe and its ACK get
 /// through. With backoff alone, the sender would wait up to as long again as the burst lasted, and
 /// far longer if the link loses a number of packets rather than a span of time. The small probes
-/// of one timeout add up to less than one full datagram.
+/// of one timeout and their ACKs are as large as two full datagrams, so they can fill a slow link.
 const STEPS: u8 = 16;
 /// Only this many timeouts in a row are divided. A longer silence is an outage.
 const DIVIDED_MAX: u32 = 6;
