@@ -218,3 +218,10 @@ fn probes_after_a_pause_do_not_keep_a_slow_link_full() {
     let share = share_of_uploads(&config, 128_000, 100);
     assert!(share > 0.48, "{share}");
 }
+
+/// Three timeouts in a row are common here, and show no burst of random loss.
+#[test]
+fn probes_for_a_burst_of_loss_do_not_keep_a_slow_link_full() {
+    let [plain, secure] = [Config::new(), secure()].map(|it| share_of_uploads(&it, 64_000, 30));
+    assert!(plain.midpoint(secure) > 0.37, "{plain}, {secure}");
+}

@@ -20,6 +20,9 @@ const PROBES_MAX: usize = 2;
 const PERSISTENT_TIMEOUTS: u32 = 3;
 /// Without evidence of random loss, small probes start after this many probe timeouts in a row.
 const STALLED_TIMEOUTS: u32 = 3;
+/// A smoothed RTT this long shows a full queue, even on a satellite link. The backoff then doubles
+/// the wait at most once, so small probes could gain little.
+const CROWDED_RTT: Duration = Duration::from_secs(1);
 /// A loss that takes this many PTOs to show, and at least [`OUTAGE_MIN`], is due to an outage. Two
 /// random losses in a row show sooner.
 const OUTAGE_TIMEOUTS: u32 = 4;
@@ -107,11 +110,12 @@ impl Recovery {
 
     /// Returns whether a burst of random loss may have taken the whole window, at the `count`th
     /// probe timeout in a row. Without evidence of such loss, the first timeouts are left to show
-    /// congestion.
+    /// congestion, and so are all timeouts behind a long queue.
     fn may_be_in_burst(&self, count: u32) -> bool {
         let is_far = self.rtt.min_rtt().is_none_or(|it| it >= DATA_CENTER_RTT);
         let is_auto = matches!(self.choice, Congestion::Auto) && is_far;
-        let is_likely = self.controller.is_path_lossy() || is_auto && count >= STALLED_TIMEOUTS;
+        let is_stalled = count >= STALLED_TIMEOUTS && self.rtt.srtt() < Some(CROWDED_RTT);
+        let is_likely = self.controller.is_path_lossy() || is_auto && is_stalled;
         is_likely && self.is_window_full()
     }
 
