@@ -175,6 +175,7 @@ impl<S: StateMachine> ChainClient<S> {
             shared.call(READ, body, choose, &mut attempts).await
         };
         let answer = timeout(shared.timeout, reading).await;
+        slot.finish();
         answer.unwrap_or_else(|_| {
             *shared.read_latency() = shared.timeout;
             Err(ChainError::Unavailable(attempts.why()))
@@ -262,7 +263,9 @@ impl Shared {
                 }
             }
         };
-        match timeout(self.timeout, executing).await {
+        let result = timeout(self.timeout, executing).await;
+        slot.finish();
+        match result {
             Ok(Err(ChainError::Invalid(why))) if attempts.maybe_applied => {
                 Err(ChainError::Unknown(why))
             }

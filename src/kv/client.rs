@@ -309,7 +309,11 @@ impl KvClient {
             ack_below: ticket.key.ack_below,
             cmd,
         };
-        match self.shared.write_within(&request, left).await? {
+        let answer = self.shared.write_within(&request, left).await;
+        drop(ticket);
+        slot.finish();
+        place.finish();
+        match answer? {
             Answer::Refused(Refusal::SessionExpired | Refusal::Stale) => {
                 Err(KvError::SessionExpired)
             }

@@ -8,12 +8,15 @@
 //!
 //! * Calls that have time to finish go first, as in the server.
 //! * The limit follows the latency, so that the cluster's queue takes about half of the timeout.
+//! * A call that is cancelled in flight keeps its slot for the usual latency, because the cluster
+//!   still executes it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::task_clock::TaskClock;
@@ -25,10 +28,10 @@ const OVERDUE_INTERVAL: u64 = 16;
 type Arrival = (Time, u64);
 
 /// The calls of one client that are in flight or waiting.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct CallWindow {
     clock: TaskClock,
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +53,7 @@ struct State {
 }
 
 /// One call's place in a [`CallWindow`]. Dropping it after the timeout counts as timing out.
+/// Dropping it earlier, without [`CallSlot::finish`], counts as cancelling the call.
 #[derive(Debug)]
 pub struct CallSlot<'a> {
     window: &'a CallWindow,
@@ -57,7 +61,11 @@ pub struct CallSlot<'a> {
     admitted: Option<oneshot::Receiver<()>>,
     /// How long it waited for the window, and when it was sent.
     sent: Option<(Duration, Time)>,
+    is_finished: bool,
 }
+
+/// The slot of a call that was cancelled in flight. Dropping it frees the slot.
+struct Abandoned(CallWindow);
 
 impl CallWindow {
     /// Creates a window of at most `limit` calls, which all have this timeout.
@@ -70,7 +78,7 @@ impl CallWindow {
         };
         CallWindow {
             clock: TaskClock::start(),
-            state: Mutex::new(state),
+            state: Arc::new(Mutex::new(state)),
         }
     }
 
@@ -102,6 +110,7 @@ impl CallWindow {
             arrival,
             admitted,
             sent: None,
+            is_finished: false,
         }
     }
 
@@ -131,20 +140,51 @@ impl CallSlot<'_> {
             .sent
             .map(|(waited, _)| (waited, self.window.clock.now()));
     }
+
+    /// Ends a call that has its result.
+    pub fn finish(mut self) {
+        self.is_finished = true;
+    }
 }
 
 impl Drop for CallSlot<'_> {
     fn drop(&mut self) {
         let (mut state, now) = (self.window.lock(), self.window.clock.now());
-        match self.sent.map(|(waited, at)| (waited, now - at)) {
-            Some((waited, took)) if waited + took < state.timeout => state.on_response(took),
-            Some((_, took)) => state.on_timeout(took),
+        let sent = self.sent.map(|(waited, at)| (waited, now - at));
+        match sent {
+            Some((waited, took)) if waited + took >= state.timeout => state.on_timeout(took),
+            Some((_, took)) if self.is_finished => state.on_response(took),
+            Some(_) => {}
             None => state.is_overloaded |= now - self.arrival.0 >= state.timeout,
+        }
+        if let Some((_, took)) = sent.filter(|_| !self.is_finished && state.is_overloaded) {
+            let rest = state.latency.saturating_sub(took);
+            drop(state);
+            return Abandoned(self.window.clone()).free_after(rest);
         }
         if state.waiting.remove(&self.arrival).is_none() {
             state.in_flight -= 1;
         }
         state.admit(now);
+    }
+}
+
+impl Abandoned {
+    fn free_after(self, delay: Duration) {
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(async move {
+                tokio::time::sleep(delay).await;
+                drop(self);
+            });
+        }
+    }
+}
+
+impl Drop for Abandoned {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        state.in_flight -= 1;
+        state.admit(self.0.clock.now());
     }
 }
 

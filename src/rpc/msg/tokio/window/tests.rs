@@ -1,5 +1,3 @@
-use std::sync::Arc;
-
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::{cases, tier};
 use tokio::task::JoinSet;
@@ -66,8 +64,12 @@ impl Client {
             let done = cluster.occupy(TIMEOUT / cluster.capacity) + cluster.rtt;
             sleep_until(cluster.clock.instant(done)).await;
         };
-        timeout(TIMEOUT, call).await.ok()?;
-        Some(cluster.clock.now() - begun)
+        let result = timeout(TIMEOUT, call).await;
+        slot.finish();
+        if let Some(place) = place {
+            place.finish();
+        }
+        result.ok().map(|()| cluster.clock.now() - begun)
     }
 
     /// Returns how many of these simultaneous calls fail.
@@ -112,6 +114,25 @@ async fn calls_succeed_during_and_after_a_lasting_overload() {
         }
     }
     assert!(worst >= 80);
+}
+
+/// When the load ends, the oldest calls go first, and their callers are about to cancel them.
+#[tokio::test(start_paused = true)]
+async fn cancelled_calls_leave_no_backlog_after_an_overload() {
+    for (count, rate) in [(1, 500), (4, 500), (4, 1_000)] {
+        let cluster = cluster(100, Duration::ZERO);
+        let clients = Vec::from_iter((0..count).map(|_| cluster.client(true)));
+        let mut calls = JoinSet::new();
+        for client in clients.iter().cycle().take(rate as usize * 10) {
+            calls.spawn(timeout(TIMEOUT * 2, client.clone().call()));
+            sleep(TIMEOUT / rate).await;
+        }
+        calls.join_all().await;
+        let backlog = cluster.occupy(Duration::ZERO) - cluster.clock.now();
+        println!("{count} clients start {rate} calls: a backlog of {backlog:?}");
+        assert!(backlog < TIMEOUT);
+        assert_eq!(clients[0].burst(12).await, 0);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -185,4 +206,38 @@ async fn cancelled_calls_free_their_slots() {
     drop(admitted);
     timeout(TIMEOUT, last.ready()).await.unwrap();
     assert_eq!(window.lock().in_flight, 1);
+}
+
+/// Starts a call in a window of one, which has a latency of a quarter of the timeout.
+async fn send(window: &CallWindow, is_overloaded: bool) -> CallSlot<'_> {
+    let mut slot = window.enter();
+    slot.ready().await;
+    let mut state = window.lock();
+    (state.is_overloaded, state.latency) = (is_overloaded, TIMEOUT / 4);
+    slot
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_cancelled_in_flight_keeps_its_slot_only_under_overload() {
+    for (is_overloaded, wait) in [(false, Duration::ZERO), (true, TIMEOUT / 4)] {
+        let window = CallWindow::new(1, TIMEOUT);
+        drop(send(&window, is_overloaded).await);
+        assert_eq!(window.enter().ready().await, wait);
+        assert_eq!(window.lock().latency, TIMEOUT / 4);
+    }
+}
+
+#[test]
+fn slot_of_a_cancelled_call_does_not_outlast_its_runtime() {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    for is_inside in [false, true] {
+        let runtime = builder.enable_time().build().unwrap();
+        let window = CallWindow::new(1, TIMEOUT);
+        let slot = runtime.block_on(send(&window, true));
+        let context = is_inside.then(|| runtime.enter());
+        drop((slot, context));
+        assert_eq!(window.lock().in_flight, u32::from(is_inside));
+        drop(runtime);
+        assert_eq!(window.lock().in_flight, 0);
+    }
 }
