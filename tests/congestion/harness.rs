@@ -255,6 +255,12 @@ impl Testbed {
         number
     }
 
+    /// Changes the direction of the flow's path that carries its data.
+    pub(crate) fn change_forward_link(&mut self, flow: usize, change: impl Fn(Link) -> Link) {
+        let (sender, receiver) = (self.flows[flow].sender, self.flows[flow].receiver);
+        self.sim.change_link(sender, receiver, &change);
+    }
+
     /// Changes both directions of the flow's path.
     pub(crate) fn change_links(&mut self, flow: usize, change: impl Fn(Link) -> Link) {
         let (sender, receiver) = (self.flows[flow].sender, self.flows[flow].receiver);

@@ -57,6 +57,27 @@ fn burst_loss_with_jitter_is_not_treated_as_congestion() {
     assert!(got >= 41.0, "{got}");
 }
 
+/// No ACKs are lost, and the RTT never returns to its minimum.
+#[test]
+fn jitter_does_not_hide_that_data_is_lost_at_an_empty_queue() {
+    let goodput = |seed| {
+        let mut testbed = Testbed::new(seed, queue(50, 250_000));
+        let flow = testbed.start(FlowPlan::new(Congestion::Auto, ms(20)));
+        testbed.change_links(flow, |link| link.jitter(ms(10)));
+        // A burst could take all SYNs of the first seconds.
+        while testbed.info(flow).srtt.is_none() {
+            testbed.run_for(ms(1));
+        }
+        testbed.change_forward_link(flow, |link| link.loss(Loss::bursts(0.02, 5.0)));
+        testbed.run_for(secs(3));
+        let mark = testbed.mark();
+        testbed.run_for(secs(4));
+        testbed.goodput(flow, &mark) / 1e6
+    };
+    let all = Vec::from_iter((1..=16).map(goodput));
+    assert!(all.iter().sum::<f64>() / 16.0 >= 47.0, "{all:.1?}");
+}
+
 #[test]
 fn default_controller_keeps_high_goodput_on_lossy_low_rtt_path() {
     let got = goodput(queue(200, 100_000), 1, Loss::random(0.02), 0, 1);

@@ -6,6 +6,7 @@
 //!
 //! * The bottleneck has a buffer, and the loss occurs while that is empty. A short queue is not
 //!   enough, because CoDel drops from one, and several flows overflow one between two RTT samples.
+//!   Jitter looks like a short queue, so with a large window, the lowest recent RTT counts as empty.
 //! * Startup doubled a large window at that loss rate, and the delivery rate kept growing.
 //! * ACKs are lost at the same rate (`ack_loss`).
 //!
@@ -36,9 +37,8 @@ const MEMORY_ROUNDS: f64 = 4.0;
 const STARTUP_MEMORY_PACKETS: f64 = 64.0;
 /// A round trip of Startup is ignored if it clearly lost more than this.
 const STARTUP_LOSS_MAX: f64 = 0.2;
-/// A round trip of Startup is evidence by itself if it has this many packets. Flows that share a
-/// congested link do not reach such windows.
-const STARTUP_PACKETS_MIN: f64 = 48.0;
+/// Flows that share a congested link do not reach a window of this many packets.
+const LARGE_WINDOW: f64 = 48.0;
 /// The upper limit on the estimated rate of random loss.
 const RANDOM_MAX: f64 = 0.3;
 /// A path counts as lossy from this rate of random loss.
@@ -144,7 +144,9 @@ impl RandomLoss {
             // The previous round trip cannot have filled the path if this one delivered more.
             self.add_startup_round(previous, mtu);
         } else if self.probed_rounds == 0 {
-            self.add_steady_round(round, time, mtu);
+            let is_at_floor = end.buffer.is_some_and(|it| peak <= it.floor);
+            let is_empty = self.was_empty || is_at_floor && round.all >= LARGE_WINDOW * mtu;
+            self.add_steady_round(round, time, mtu, is_empty);
         }
         // A probe's overflow has already lowered the long-term bound. If it stayed in this history,
         // the random losses that follow would count as congestion, and lower the rate as well.
@@ -176,17 +178,17 @@ impl RandomLoss {
         if self.was_empty {
             self.quiet = seen;
         }
-        if round.all >= STARTUP_PACKETS_MIN * mtu {
+        if round.all >= LARGE_WINDOW * mtu {
             let most = seen.rate_at_most(seen.burst().max(mtu));
             let rate = most.min(1.2 * seen.rate());
             self.startup_rate = Some(self.startup_rate.map_or(rate, |it| it.min(rate)));
         }
     }
 
-    fn add_steady_round(&mut self, round: Tally, time: f64, mtu: f64) {
+    fn add_steady_round(&mut self, round: Tally, time: f64, mtu: f64, is_empty: bool) {
         let memory = (MEMORY_PACKETS * mtu).max(MEMORY_ROUNDS * round.all);
         self.steady.add(round, memory);
-        if self.was_low && self.was_empty {
+        if self.was_low && is_empty {
             self.quiet.add(round, memory);
         }
         let delivered = self.recent.all - self.recent.lost;
