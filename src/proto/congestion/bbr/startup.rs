@@ -2,7 +2,6 @@
 //! then removes the resulting queue (sections 5.3.1 and 5.3.2).
 
 use super::capacity::GROWTH;
-use super::probe_bw::is_queued;
 use super::undo::Interrupted;
 use super::{Bbr, Rs, State};
 use crate::congestion::DATA_CENTER_RTT;
@@ -77,15 +76,13 @@ impl Bbr {
     /// queue.
     ///
     /// A single delayed ACK also shows a low rate and a long RTT. To rule that out, the check also
-    /// requires that `max_bw` has not grown. After a burst of lost ACKs it has not, and jitter can
-    /// lengthen the next sample, so the smoothed RTT must show the queue too.
+    /// requires that `max_bw` has not grown.
     fn is_startup_queueing_only(&self, rs: &Rs) -> bool {
         !self.by_the_draft
             && !rs.app_limited
             && self.full_pipe.has_stopped_growing()
             && !self.full_pipe.is_growth(self.max_bw.max_bw())
             && self.has_queue(rs)
-            && self.base_rtt().is_some_and(|it| is_queued(rs.srtt, it))
     }
 
     /// Ends Startup on high loss, even if the flow is application-limited (`CheckStartupHighLoss`).

@@ -57,17 +57,15 @@ fn many_lost(sample: &mut AckSample) {
 
 #[test]
 fn queue_without_rate_growth_ends_startup_early() {
-    // One long sample, which the smoothed RTT does not confirm, may be jitter.
-    for (rtt, srtt, rounds) in [(40, 40, 3), (60, 60, 1), (60, 42, 3)] {
-        let (rtt, srtt) = (rtt * MS, srtt * MS);
+    for (rtt, rounds) in [(40 * MS, 3), (60 * MS, 1)] {
         let mut scripted = Scripted::new();
         scripted.round(10_000_000, |sample| sample.rtt = Some(40 * MS));
         let mut ended_after = 0;
         while scripted.bbr.state == State::Startup {
-            scripted.round(10_000_000, |it| (it.rtt, it.srtt) = (Some(rtt), srtt));
+            scripted.round(10_000_000, |sample| sample.rtt = Some(rtt));
             ended_after += 1;
         }
-        assert_eq!(ended_after, rounds, "{rtt:?}, {srtt:?}");
+        assert_eq!(ended_after, rounds, "{rtt:?}");
     }
 }
 
