@@ -247,7 +247,8 @@ fn a_growing_log_arrives_as_one_of_its_versions() {
     let sandbox = Sandbox::new();
     fs::create_dir(sandbox.path("var")).unwrap();
     let mut log = fs::File::create(sandbox.path("var/log")).unwrap();
-    log.write_all(&content(1_000_000)).unwrap();
+    // It exceeds the first send buffer, so reading it takes several round trips.
+    log.write_all(&content(3_000_000)).unwrap();
     let (_receiver, to) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
     let delay = Duration::from_millis(30);
     let relay = Relay::start(
@@ -267,7 +268,7 @@ fn a_growing_log_arrives_as_one_of_its_versions() {
     }
     sender.finish().expect(0, "log grew meanwhile");
     let [log, copy] = ["var/log", "inbox/log"].map(|it| fs::read(sandbox.path(it)).unwrap());
-    assert!(copy.len() >= 1_000_000 && log.starts_with(&copy));
+    assert!(copy.len() >= 3_000_000 && log.starts_with(&copy));
 }
 
 #[test]
