@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use aqueduct::{Config, Listener, Stream};
+use aqueduct::{CloseReason, Config, Listener, Stream, StreamError};
 use aqueduct_testkit::tier;
 
 use crate::outage::pause;
@@ -13,6 +13,16 @@ use crate::process::{CLIENT, Process, SERVER, Sandbox, TIMEOUT};
 use crate::tunnel::{open_through, pass, until_reset};
 
 const OTHER: &str = "--key unknown --peer server.pub";
+
+fn reset_code(error: std::io::Error) -> Option<u16> {
+    match error.downcast().unwrap() {
+        StreamError::Failed {
+            reason: CloseReason::Reset(code),
+            ..
+        } => Some(code.get()),
+        other => panic!("{other}"),
+    }
+}
 
 fn target() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -95,7 +105,11 @@ fn older_client_reaches_only_the_unnamed_target() {
     let request = b"aqtunl\0\x02\x02\x01a";
     let serve = |flags| sandbox.serve(&format!("tunnel serve 127.0.0.1:0 {flags} --insecure"));
     let refusal = |udp, config: Config, bytes: &[u8]| {
-        let mut stream = Stream::connect_with(udp, &config).unwrap();
+        // The server may reset the stream before `connect_with` returns.
+        let mut stream = match Stream::connect_with(udp, &config) {
+            Ok(stream) => stream,
+            Err(error) => return reset_code(error),
+        };
         stream
             .write_all(bytes)
             .and_then(|()| stream.read(&mut [0]))
