@@ -1,7 +1,7 @@
 //! TCP connections that are not from an aqueduct client.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -54,18 +54,25 @@ fn wrong_prefix_or_length_closes_at_once() {
 #[test]
 fn other_kind_of_server_refuses_the_connect() {
     isolated(|| {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let bind = |_| {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            Some((UdpSocket::bind(listener.local_addr().ok()?).ok()?, listener))
+        };
+        let (udp, listener) = (0..100).find_map(bind).expect("a free port");
         let to = listener.local_addr().unwrap();
+        // This keeps other tests off the UDP port, which looks closed to every other sender.
+        udp.connect(to).unwrap();
         for mode in [TcpMode::Fallback, TcpMode::Only] {
-            thread::scope(|scope| {
-                let client =
-                    scope.spawn(|| Stream::connect_with(to, &Config::new().with_tcp(mode)));
+            let listener = listener.try_clone().unwrap();
+            let server = thread::spawn(move || {
                 let (mut stream, _) = listener.accept().unwrap();
                 stream.write_all(b"HTTP/1.1 400 Bad Request\r\n").unwrap();
-                let error = client.join().unwrap().unwrap_err();
-                assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
-                assert!(error.to_string().contains("does not speak"), "{error}");
+                stream
             });
+            let error = Stream::connect_with(to, &Config::new().with_tcp(mode)).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+            assert!(error.to_string().contains("does not speak"), "{error}");
+            server.join().unwrap();
         }
     });
 }
