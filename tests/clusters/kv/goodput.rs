@@ -1,6 +1,6 @@
 //! A store whose clients keep starting more writes than it can replicate.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aqueduct_kv::{ClientConfig, KvClient};
 use aqueduct_raft::RaftProfile;
@@ -21,18 +21,25 @@ fn store_writes_succeed_under_a_lasting_overload() {
 #[test]
 fn bulk_load_may_take_longer_than_the_timeout() {
     run(async {
-        let (cluster, count) = (Cluster::of(1).await, tier(900, 10_000));
-        let path = slow_path(cluster.addresses[&cluster.leader().await]);
+        let (mut cluster, count) = (Cluster::empty(), tier(900, 10_000));
+        cluster.start_node(1).await;
+        // The client would leave the slow path if the node advertised its own address.
+        let (path, mut members) = (slow_path(cluster.addresses[&1]), cluster.members());
+        members.insert(1, path.local_addr().to_string());
+        cluster.nodes[&1].initialize(members).await.unwrap();
+        cluster.leader().await;
         let mut config = ClientConfig::new(CLUSTER);
         (config.timeout, config.transport) = (TIMEOUT * 2, mode::client());
         let client = KvClient::connect(vec![path.local_addr().to_string()], config);
         let (client, mut puts) = (client.await.unwrap(), JoinSet::new());
+        let start = Instant::now();
         for number in 0..count {
             let client = client.clone();
             puts.spawn(async move { client.put(format!("{number}"), VALUE).await.unwrap() });
         }
         puts.join_all().await;
         assert_eq!(cluster.nodes[&1].status().records, count);
+        assert!(start.elapsed() > TIMEOUT * 2, "the load was too short");
     });
 }
 
