@@ -93,6 +93,8 @@ fn run(seed: u64, congestion: Congestion, is_traced: bool) -> Run {
         .listen(pair.server, at_server, || apps::Transfer::send(3_000_000));
     let app = apps::Transfer::send(3_000_000);
     let key = pair.sim.connect(pair.client, pair.server, at_client, app);
+    // A burst of loss can take several copies of the SYN.
+    pair.sim.run_until(secs(60), |sim| sim.peer(key).is_some());
     pair.sim.run_for(ms(900));
     let peer = pair.sim.peer(key).expect("it was accepted");
     let infos = [key, peer].map(|key| pair.sim.info(key).expect("it is open"));
