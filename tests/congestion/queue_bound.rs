@@ -134,19 +134,20 @@ fn batches_of_acks_are_not_taken_for_a_queue() {
 }
 
 /// Returns the mean of a measure for eight streams to one peer, which can share a pacer.
-fn mean_of_eight(draw: fn(u64) -> Scenario, measure: fn(&Score) -> f64) -> f64 {
+fn mean_of_eight(count: u64, draw: fn(u64) -> Scenario, measure: fn(&Score) -> f64) -> f64 {
     let run = |seed| {
         let score = draw(seed).with_streams(8).run(&Congestion::Auto);
         println!("seed {seed}: {score:.3?}");
         measure(&score)
     };
-    Summary::of_gain(seeds(10_000, tier(4, 32)).map(run)).mean
+    Summary::of_gain(seeds(10_000, tier(count, count * 8)).map(run)).mean
 }
 
-/// The queue holds a second.
+/// The queue holds a second. In about one run of seven, the streams take each other for competitors
+/// and fill it, so the mean needs many seeds.
 #[test]
 fn parallel_streams_do_not_fill_a_deep_queue() {
-    assert!(mean_of_eight(deep_queue, |it| it.delay.as_secs_f64()) < 0.7);
+    assert!(mean_of_eight(24, deep_queue, |it| it.delay.as_secs_f64()) < 0.7);
 }
 
 #[test]
@@ -159,7 +160,7 @@ fn batches_of_acks_are_not_taken_for_an_overload() {
         scenario.links[1] = Link::new().delay(ms(15)).recorded_capacity(slots);
         scenario
     };
-    assert!(mean_of_eight(draw, |it| it.goodput) > 0.9);
+    assert!(mean_of_eight(4, draw, |it| it.goodput) > 0.9);
 }
 
 #[test]
