@@ -208,6 +208,9 @@ fn loss_resets_no_connection_of_a_series() {
                 client,
                 server,
             } = Pair::new(seed, link.clone());
+            // A burst ends after a number of packets. Once the series is over, it can take all the
+            // SYNs that fit into the default timeout.
+            let config = config.with_connect_timeout(secs(60));
             sim.listen(server, config.clone(), apps::Echo::default);
             let connect = |_| {
                 sim.run_for(ms(100));
@@ -219,7 +222,7 @@ fn loss_resets_no_connection_of_a_series() {
                 )
             };
             let keys: Vec<_> = (0..tier(150, 1_000)).map(connect).collect();
-            sim.run_for(secs(60));
+            sim.run_for(secs(100));
             for report in keys.into_iter().map(|key| sim.report(key)) {
                 assert_eq!((&report.failure, report.read), (&None, bytes as u64));
             }
