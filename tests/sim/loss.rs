@@ -371,7 +371,7 @@ fn lost_fin_is_retransmitted() {
 fn transfer_survives_corrupted_datagrams() {
     for seed in seeds(1, 3) {
         let mut pair = Pair::new(seed, path().corrupt(0.1));
-        pair.upload(300_000, secs(120));
+        pair.upload(600_000, secs(120));
         assert!(pair.sim.link_stats(pair.client, pair.server).corrupted > 10);
     }
 }
