@@ -1,11 +1,12 @@
 //! A store whose clients keep starting more writes than it can replicate.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aqueduct_kv::{ClientConfig, KvClient};
 use aqueduct_raft::RaftProfile;
 use aqueduct_testkit::tier;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::kv::cluster::{CLUSTER, Cluster, run};
 use crate::kv::mode;
