@@ -208,9 +208,6 @@ fn loss_resets_no_connection_of_a_series() {
                 client,
                 server,
             } = Pair::new(seed, link.clone());
-            // A burst ends after a number of packets. Once the series is over, it can take all the
-            // SYNs that fit into the default timeout.
-            let config = config.with_connect_timeout(secs(60));
             sim.listen(server, config.clone(), apps::Echo::default);
             let connect = |_| {
                 sim.run_for(ms(100));
@@ -221,9 +218,12 @@ fn loss_resets_no_connection_of_a_series() {
                     apps::Requests::new(1, bytes, bytes),
                 )
             };
-            let keys: Vec<_> = (0..tier(150, 1_000)).map(connect).collect();
-            sim.run_for(secs(100));
-            for report in keys.into_iter().map(|key| sim.report(key)) {
+            // A burst ends after a number of packets, so on an idle link it can outlast a connect.
+            // Further connections keep the link busy for the 20 s that a connect may take.
+            let count = tier(150, 1_000);
+            let keys: Vec<_> = (0..count + 200).map(connect).collect();
+            sim.run_for(secs(40));
+            for report in keys[..count].iter().map(|key| sim.report(*key)) {
                 assert_eq!((&report.failure, report.read), (&None, bytes as u64));
             }
         }
