@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use aqueduct::sim::apps::{Echo, Requests, Responder};
 use aqueduct::sim::{Fate, Link, Sim, seed};
 use aqueduct::{Config, TcpMode};
+use aqueduct_testkit::tier;
 
 use crate::sim::crowd::{Clients, Crowd, Shape};
 use crate::sim::never_worse::secure;
@@ -113,6 +114,37 @@ fn few_icmp_errors_end_all_connections_to_a_killed_server() {
     }
     sim.run_for(Config::new().unreachable_timeout() + secs(3));
     assert!(keys.iter().all(|key| sim.is_closed(*key)));
+}
+
+/// Trials come in rounds that are whole seconds apart, and an UNKNOWN in reply to one proves nothing.
+/// They must not take all the replies that the server's rate limit allows.
+#[test]
+fn few_unknown_packets_end_all_connections_to_a_restarted_server() {
+    let shape = Shape {
+        clients: Clients::OneProcess,
+        count: 40,
+        rtt: ms(1),
+        rate_bits: 1_000_000_000,
+        has_failover: true,
+    };
+    for config in [Config::new(), secure()] {
+        for phase in (0..1_000).step_by(tier(100, 10)) {
+            let Crowd {
+                mut sim,
+                server,
+                keys,
+                ..
+            } = Crowd::connect(seed(1), &config, shape);
+            sim.run_for(ms(phase));
+            sim.restart(server);
+            for key in &keys {
+                assert_eq!(sim.with(*key, |io| io.write(b"request")), Some(Ok(7)));
+            }
+            if !sim.run_until(ms(2_200), |sim| keys.iter().all(|key| sim.is_closed(*key))) {
+                sim.fail(&format!("a stream is still open, at a phase of {phase} ms"));
+            }
+        }
+    }
 }
 
 #[test]

@@ -7,10 +7,11 @@
 //! (CVE-2024-2169).
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use super::network::Network;
 use super::random::{Key, keyed_hash};
-use super::{DropReason, whole_seconds};
+use super::{DropReason, after};
 use crate::error::ResetCode;
 use crate::limits::{ANSWER_SLOTS, ANSWERS_PER_NETWORK, ANSWERS_PER_SECOND};
 use crate::reach::PathClass;
@@ -19,6 +20,7 @@ use crate::wire::{ConnectionId, Kind, Meta, PacketBuilder, PacketNumber, VERSION
 
 /// The size of the longest stateless reply, which is VERSIONS with one version.
 pub(super) const REPLY_BYTES: usize = 33;
+const SECOND: Duration = Duration::from_secs(1);
 
 /// The ports of UDP services that amplify traffic, or that can be made to loop with each other.
 ///
@@ -56,24 +58,22 @@ pub(super) fn check_unicast(meta: &Meta) -> Result<(), DropReason> {
     Err(DropReason::Unanswerable)
 }
 
-/// The number of replies sent in one second.
+/// A token bucket that holds one second's worth of replies.
+///
+/// It refills evenly. If it refilled once per second, packets that come at whole seconds could take
+/// every reply, and a client's trials do come that way.
 #[derive(Clone, Copy, Debug, Default)]
-struct Count {
-    second: u64,
-    replies: u32,
+struct Bucket<const PER_SECOND: u32> {
+    full_at: Time,
 }
 
-impl Count {
-    /// Returns whether another reply fits within `limit`. Resets the count in a new second.
-    fn has_room(&mut self, second: u64, limit: u32) -> bool {
-        if self.second != second {
-            *self = Count { second, replies: 0 };
-        }
-        self.replies < limit
-    }
+impl<const PER_SECOND: u32> Bucket<PER_SECOND> {
+    const REFILL: Duration = SECOND.checked_div(PER_SECOND).expect("a positive rate");
 
-    fn take(&mut self) {
-        self.replies = self.replies.saturating_add(1);
+    /// Returns the bucket after one more reply, or `None` if it is empty.
+    fn spend(self, now: Time) -> Option<Self> {
+        let full_at = after(self.full_at.max(now), Self::REFILL);
+        (full_at <= after(now, SECOND)).then_some(Bucket { full_at })
     }
 }
 
@@ -84,17 +84,17 @@ impl Count {
 /// their number.
 pub(super) struct ReplyLimiter {
     key: Key,
-    all: Count,
-    /// The reply counts per source network. The table is allocated on the first reply, because most
+    all: Bucket<ANSWERS_PER_SECOND>,
+    /// The bucket of each source network. The table is allocated on the first reply, because most
     /// endpoints never send one.
-    networks: Vec<Count>,
+    networks: Vec<Bucket<ANSWERS_PER_NETWORK>>,
 }
 
 impl ReplyLimiter {
     pub(super) fn new(key: Key) -> Self {
         ReplyLimiter {
             key,
-            all: Count::default(),
+            all: Bucket::default(),
             networks: Vec::new(),
         }
     }
@@ -103,21 +103,17 @@ impl ReplyLimiter {
     pub(super) fn take(&mut self, now: Time, meta: &Meta) -> Result<(), DropReason> {
         may_reply(meta)?;
         if self.networks.is_empty() {
-            self.networks = vec![Count::default(); ANSWER_SLOTS];
+            self.networks = vec![Bucket::default(); ANSWER_SLOTS];
         }
-        let second = whole_seconds(now);
+        let all = self.all.spend(now).ok_or(DropReason::RateLimited)?;
         let slot = self.slot(meta.from.ip());
         let network = self.networks.get_mut(slot).ok_or(DropReason::RateLimited)?;
         // Loopback is exempt from the per-network limit. Remote hosts cannot spoof it, and many
         // local clients may need a reply at once after a server restarts.
-        let is_loopback = PathClass::of(meta.from).is_loopback();
-        if !self.all.has_room(second, ANSWERS_PER_SECOND)
-            || !(is_loopback || network.has_room(second, ANSWERS_PER_NETWORK))
-        {
-            return Err(DropReason::RateLimited);
+        if !PathClass::of(meta.from).is_loopback() {
+            *network = network.spend(now).ok_or(DropReason::RateLimited)?;
         }
-        self.all.take();
-        network.take();
+        self.all = all;
         Ok(())
     }
 
@@ -132,7 +128,7 @@ impl ReplyLimiter {
     /// Returns the allocated size of the table in bytes.
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
-        self.networks.capacity() * size_of::<Count>()
+        self.networks.capacity() * size_of::<Bucket<ANSWERS_PER_NETWORK>>()
     }
 }
 

@@ -94,6 +94,15 @@ fn suppressed_replies_do_not_count_against_rate_limit() {
     assert_eq!(answered, 990);
 }
 
+#[test]
+fn replies_follow_evenly_after_a_burst() {
+    let mut limit = ReplyLimiter::new([1; 16]);
+    let meta = meta("192.0.2.1:4000");
+    let answered = (0..2_000).filter(|at| limit.take(Time::from_millis(*at), &meta).is_ok());
+    let expected = (0..10).chain((100..2_000).step_by(100));
+    assert_eq!(Vec::from_iter(answered), Vec::from_iter(expected));
+}
+
 /// A server that restarts on a developer's machine may have to reply to a hundred loopback clients
 /// at once.
 #[test]
