@@ -24,6 +24,15 @@ const RESUME_MAX: Duration = secs(200);
 const TIMER_SEEDS: [u64; 9] = [
     2_000, 3_652, 4_346, 4_828, 5_898, 11_708, 25_631, 40_213, 46_757,
 ];
+/// Rare scenarios in which an ICMP error starts the outage before the first timeout.
+const EARLY_OUTAGE_SEEDS: [u64; 6] = [
+    4_294_968_034,
+    330_712_488_299,
+    330_712_514_048,
+    330_712_519_684,
+    330_712_521_211,
+    6_102_366_714_719_109_194,
+];
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Traffic {
@@ -238,7 +247,8 @@ pub(crate) fn secure() -> Config {
 
 fn compare_pairs(config: &Config) {
     let mut worse = 0;
-    for seed in seeds(1, scenario_count()).chain(TIMER_SEEDS) {
+    let rare = [&TIMER_SEEDS[..], &EARLY_OUTAGE_SEEDS].concat();
+    for seed in seeds(1, scenario_count()).chain(rare) {
         let scenario = Scenario::random(seed);
         let [shipped, waiting] =
             [Client::Shipped, Client::Waiting].map(|it| scenario.run(config, it));

@@ -51,6 +51,8 @@ pub(in crate::reach) fn step(is: &Situation) -> Duration {
 pub(in crate::reach) struct Schedule {
     began: Time,
     step: Duration,
+    /// The first timeout. An outage that an ICMP error has started may be much older.
+    first_timeout: Option<Time>,
     timed_out_at: Time,
     bare_probe_from: Option<Time>,
     /// The time of the next trial, unless that waits for a timeout.
@@ -69,6 +71,7 @@ impl Schedule {
         Schedule {
             began: now,
             step,
+            first_timeout: None,
             timed_out_at: now,
             bare_probe_from: Some(now + step / 6),
             trial_at: Some(now + step),
@@ -88,6 +91,7 @@ impl Schedule {
     /// One does so before the first trial, which is such a packet. A path that drops only large packets
     /// would otherwise make every trial look better than the carrier in use.
     pub(super) fn on_timeout(&mut self, now: Time) -> bool {
+        self.first_timeout.get_or_insert(now);
         self.timed_out_at = now;
         self.trial_at
             .get_or_insert(self.earliest_trial.max(now + HEAD_START));
@@ -106,7 +110,7 @@ impl Schedule {
     /// Returns the limit of the backoff, which bounds the delay after the network returns.
     pub(super) fn longest_wait(&self, is: &Situation) -> Duration {
         // Three timeouts precede the first trial, so that random loss rarely causes one.
-        if is.now < self.began + self.step / 2 {
+        if is.now < self.first_timeout.unwrap_or(self.began) + self.step / 2 {
             return self.step / 4;
         }
         let is_slow = !is.has_data && is.now >= self.began + LONG_OUTAGE;
