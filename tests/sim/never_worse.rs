@@ -33,6 +33,8 @@ const EARLY_OUTAGE_SEEDS: [u64; 6] = [
     330_712_521_211,
     6_102_366_714_719_109_194,
 ];
+/// Rare scenarios in which the probe that ends an outage closely follows another.
+const CLOSE_PROBE_SEEDS: [u64; 3] = [4_294_967_814, 330_712_499_257, 330_712_506_073];
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Traffic {
@@ -247,7 +249,7 @@ pub(crate) fn secure() -> Config {
 
 fn compare_pairs(config: &Config) {
     let mut worse = 0;
-    let rare = [&TIMER_SEEDS[..], &EARLY_OUTAGE_SEEDS].concat();
+    let rare = [&TIMER_SEEDS[..], &EARLY_OUTAGE_SEEDS, &CLOSE_PROBE_SEEDS].concat();
     for seed in seeds(1, scenario_count()).chain(rare) {
         let scenario = Scenario::random(seed);
         let [shipped, waiting] =

@@ -22,9 +22,6 @@ const TRACKED_MAX: u8 = 128;
 const DUPLICATES_MAX: u8 = 3;
 /// The least time between two probes that the peer's packets prompt during a backoff.
 const PROMPT_GAP: Duration = Duration::from_secs(1);
-/// The same for a PROBE without an ACK block, which is never an answer itself. An ACK alone would end
-/// its sender's outage but not this side's. The gap merges the probes that a link has held.
-const BARE_PROMPT_GAP: Duration = Duration::from_millis(100);
 
 /// Why a PROBE is sent, which decides its form.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -142,9 +139,11 @@ impl Probes {
 
     /// Handles a PROBE that leaves data unacknowledged. Behind a queue, both sides get such probes, and
     /// would keep answering each other's with a new one.
+    ///
+    /// A PROBE without an ACK block is never such an answer, so it always gets one. An ACK alone
+    /// would end its sender's outage but not this side's.
     pub(super) fn on_probe_without_ack(&mut self, is_bare: bool, cx: &mut Context<'_>) {
-        let gap = if is_bare { BARE_PROMPT_GAP } else { PROMPT_GAP };
-        if cx.is.now >= self.prompted_at + gap {
+        if is_bare || cx.is.now >= self.prompted_at + PROMPT_GAP {
             self.prompt(cx);
         }
     }
