@@ -59,6 +59,7 @@ fn burst_loss_with_jitter_is_not_treated_as_congestion() {
 
 /// No ACKs are lost, and the RTT never returns to its minimum.
 #[test]
+#[ignore = "runs in the full tier"]
 fn jitter_does_not_hide_that_data_is_lost_at_an_empty_queue() {
     let goodput = |seed| {
         let mut testbed = Testbed::new(seed, queue(50, 250_000));
@@ -74,8 +75,8 @@ fn jitter_does_not_hide_that_data_is_lost_at_an_empty_queue() {
         testbed.run_for(secs(4));
         testbed.goodput(flow, &mark) / 1e6
     };
-    let all = Vec::from_iter((1..=16).map(goodput));
-    assert!(all.iter().sum::<f64>() / 16.0 >= 47.0, "{all:.1?}");
+    let all = Vec::from_iter((1..=256).map(goodput));
+    assert!(all.iter().sum::<f64>() / 256.0 >= 47.0, "{all:.1?}");
 }
 
 #[test]
