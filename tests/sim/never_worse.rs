@@ -249,8 +249,10 @@ pub(crate) fn secure() -> Config {
 
 fn compare_pairs(config: &Config) {
     let mut worse = 0;
-    let rare = [&TIMER_SEEDS[..], &EARLY_OUTAGE_SEEDS, &CLOSE_PROBE_SEEDS].concat();
-    for seed in seeds(1, scenario_count()).chain(rare) {
+    // These replay exact runs, which another set of seeds would change.
+    let replays = EARLY_OUTAGE_SEEDS.into_iter().chain(CLOSE_PROBE_SEEDS);
+    let replays = replays.filter(|it| aqueduct::sim::seed(*it) == *it);
+    for seed in seeds(1, scenario_count()).chain(TIMER_SEEDS).chain(replays) {
         let scenario = Scenario::random(seed);
         let [shipped, waiting] =
             [Client::Shipped, Client::Waiting].map(|it| scenario.run(config, it));
