@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
 use aqueduct::{Listener, Stream};
 
@@ -29,6 +30,7 @@ pub(crate) fn run(steps: &[Step], log: &mut Log) -> Result<(), String> {
         connections.retain(Connection::has_handles);
         if matches!(step.operation, Operation::Rebind) {
             log.begin(address.to_string(), step.operation);
+            let _turn = take_turn();
             drop(listeners);
             listeners = log.both(TcpListener::bind(address), Listener::bind(address))?;
         } else if connections.is_empty() {
@@ -41,7 +43,19 @@ pub(crate) fn run(steps: &[Step], log: &mut Log) -> Result<(), String> {
         opened += 1;
         connections.push(Connection::new(connect(&listeners, address, log)?, opened));
     }
+    drop(connections);
+    let _turn = take_turn();
+    drop(listeners);
     Ok(())
+}
+
+/// Keeps the other sequences from dropping a listener.
+///
+/// A process keeps only a few dropped listeners open (docs/PROCESS.md). If a thread paused between
+/// its drop and its bind, those of the others would displace its own, with its half-closed streams.
+fn take_turn() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    TURN.lock().expect("no thread panics with the lock")
 }
 
 /// Minimizes a failing sequence by removing steps, for a limited time. Returns the call log of the
