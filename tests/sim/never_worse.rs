@@ -280,7 +280,8 @@ fn secure_stream_resumes_no_later_than_by_waiting() {
 fn lossy_streams_resume_no_later_than_by_waiting() {
     let configs = [Config::new(), secure()];
     let (mut shipped, mut waiting) = (Vec::new(), Vec::new());
-    for seed in seeds(1, scenario_count()) {
+    // With fewer scenarios, two unlucky ones would decide the 99th percentile.
+    for seed in seeds(1, scenario_count().max(600)) {
         let scenario = Scenario {
             loss: Rng::new(seed, "loss").pick(&[0.01, 0.05]),
             ..Scenario::random(seed)
