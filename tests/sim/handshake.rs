@@ -145,20 +145,12 @@ fn connect_retries_while_backlog_is_full() {
 }
 
 /// With seven SYNs in 20 s, one connect in 300 would time out.
-///
-/// The link loses every exchange of one connect in 50,000, which no client can prevent. So the loss
-/// ends before the last SYN, and nearly all connects must have opened by then.
 #[test]
 fn thousand_connects_survive_heavy_loss() {
     let mut pair = Pair::new(6, Link::new().delay(ms(20)).loss(Loss::random(0.25)));
     pair.listen(apps::Transfer::sink);
     let keys = Vec::from_iter((0..1_000).map(|_| pair.connect(apps::Transfer::send(1))));
-    pair.sim.run_for(secs(17));
-    let is_waiting = |key: &&_| pair.sim.report(**key).opened_at.is_none();
-    let waiting = keys.iter().filter(is_waiting).count();
-    assert!(waiting <= 3, "{waiting}");
-    (pair.sim).link(pair.client, pair.server, Link::new().delay(ms(20)));
-    pair.sim.run_for(secs(4));
+    pair.sim.run_for(secs(21));
     for key in keys {
         let report = pair.sim.report(key);
         assert!(report.opened_at.is_some(), "{report:?}");
