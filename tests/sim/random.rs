@@ -334,10 +334,6 @@ fn is_explained(scenario: &Scenario, sim: &Sim, client: ConnectionKey, end: Conn
         // TLS server that times out sends alert 90 (`user_canceled`).
         CloseReason::TimedOut { .. }
         | CloseReason::Secure(SecureError::TimedOut | SecureError::Alert(90)) => report.read == 0,
-        // The UNKNOWN packets for other connections may end such a handshake before its timeout.
-        CloseReason::Forgotten if !is_accepted => {
-            faults.any(|it| matches!(it, Disturbance::Rebind | Disturbance::Move(..)))
-        }
         _ => false,
     }
 }
