@@ -2,7 +2,7 @@
 
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss};
-use aqueduct_testkit::cases;
+use aqueduct_testkit::{cases, tier};
 
 use crate::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
@@ -59,7 +59,6 @@ fn burst_loss_with_jitter_is_not_treated_as_congestion() {
 
 /// No ACKs are lost, and the RTT never returns to its minimum.
 #[test]
-#[ignore = "runs in the full tier"]
 fn jitter_does_not_hide_that_data_is_lost_at_an_empty_queue() {
     let goodput = |seed| {
         let mut testbed = Testbed::new(seed, queue(50, 250_000));
@@ -75,8 +74,9 @@ fn jitter_does_not_hide_that_data_is_lost_at_an_empty_queue() {
         testbed.run_for(secs(4));
         testbed.goodput(flow, &mark) / 1e6
     };
-    let all = Vec::from_iter((1..=256).map(goodput));
-    assert!(all.iter().sum::<f64>() / 256.0 >= 47.0, "{all:.1?}");
+    let all = Vec::from_iter((1..=tier(16, 256)).map(goodput));
+    let mean = all.iter().sum::<f64>() / all.len() as f64;
+    assert!(mean >= 47.0, "{all:.1?}");
 }
 
 #[test]
