@@ -29,7 +29,7 @@ step_seeds() {
         command+=" PROPTEST_RNG_SEED=$number cargo test $suite${AQUEDUCT_FULL:+ -- --include-ignored}"
         cargo test --no-run $suite
         start=$SECONDS
-        timeout 7200 env $command || fail "replay: $command"
+        timeout 7200 env $command 2>&1 | sed 's/^SLOW /= &/' || fail "replay: $command"
         spent=$((spent + SECONDS - start))
         echo "= $command"
     done

@@ -6,7 +6,7 @@ use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Bottleneck, Link, Sim, seeds};
 use aqueduct_judge::{Capacity, Flow, Kind, Load, Scenario, Score, Summary};
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{expect_speed, tier};
 
 use crate::congestion::harness::{mbit, ms, secs};
 
@@ -117,9 +117,14 @@ fn longer_route_is_not_taken_for_a_queue() {
         scenario.links[0] = Link::new().recorded_delays(every, [15, 150, 150, 150].map(ms));
         scenario
     });
-    assert!(scores[0].iter().all(|it| it.goodput > 0.8));
-    assert!(Summary::of_gain(scores[0].iter().map(|it| it.goodput)).mean > 0.85);
-    assert!(ratio(&scores, |it| it.goodput) > 1.1);
+    let ours = Vec::from_iter(scores[0].iter().map(|it| it.goodput));
+    let mean = Summary::of_gain(ours.iter().copied()).mean;
+    let gain = ratio(&scores, |it| it.goodput);
+    let is_met = ours.iter().all(|it| *it > 0.8) && mean > 0.85 && gain > 1.1;
+    expect_speed(
+        is_met,
+        format!("{ours:.3?} of the link, {gain:.2} times BBR"),
+    );
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss};
-use aqueduct_testkit::{cases, tier};
+use aqueduct_testkit::{cases, expect_speed, tier};
 
 use crate::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
 
@@ -76,7 +76,10 @@ fn jitter_does_not_hide_that_data_is_lost_at_an_empty_queue() {
     };
     let all = Vec::from_iter((1..=tier(16, 256)).map(goodput));
     let mean = all.iter().sum::<f64>() / all.len() as f64;
-    assert!(mean >= 47.0, "{all:.1?}");
+    expect_speed(
+        mean >= 47.0,
+        format!("a mean of {mean:.1} Mbit/s: {all:.1?}"),
+    );
 }
 
 #[test]

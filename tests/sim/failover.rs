@@ -274,7 +274,8 @@ fn reader_notices_that_its_acks_are_lost() {
     let mut session = Session::new(seed(3), path(), &configs()[0]);
     session.block_flow(Direction::Up);
     session.write(1, 100);
-    session.deliver_within(secs(3));
+    // The jitter of the backoff can lengthen the server's wait of 2 s by a quarter.
+    session.deliver_within(secs(3) + secs(2) / 4);
 }
 
 /// The server writes without being asked.

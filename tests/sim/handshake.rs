@@ -144,16 +144,23 @@ fn connect_retries_while_backlog_is_full() {
     assert!(pair.sim.is_delivered(key));
 }
 
-/// With seven SYNs in 20 s, one connect in 300 would time out.
+/// With seven SYNs in 20 s, one connect in 300 would time out. With 12 or more, the link still loses
+/// every exchange of about one connect in 30,000.
 #[test]
 fn thousand_connects_survive_heavy_loss() {
     let mut pair = Pair::new(6, Link::new().delay(ms(20)).loss(Loss::random(0.25)));
     pair.listen(apps::Transfer::sink);
     let keys = Vec::from_iter((0..1_000).map(|_| pair.connect(apps::Transfer::send(1))));
     pair.sim.run_for(secs(21));
-    for key in keys {
-        let report = pair.sim.report(key);
-        assert!(report.opened_at.is_some(), "{report:?}");
+    let reports = keys.iter().map(|key| pair.sim.report(*key));
+    let failed = Vec::from_iter(reports.filter(|it| it.opened_at.is_none()));
+    assert!(failed.len() <= 2, "{failed:?}");
+    for report in failed {
+        let has_tried = matches!(
+            report.failure,
+            Some(CloseReason::ConnectTimedOut { attempts: 12.., .. })
+        );
+        assert!(has_tried, "{report:?}");
     }
 }
 

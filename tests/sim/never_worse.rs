@@ -10,7 +10,7 @@ use aqueduct::sim::apps::{Echo, Ending, Requests, Responder, Transfer};
 use aqueduct::sim::{ConnectionKey, Fate, HostId, Link, Loss, Rejecter, Rng, Sim, TcpFault, seeds};
 use aqueduct::{Config, TcpMode};
 use aqueduct_secure::{PrivateKey, Security};
-use aqueduct_testkit::tier;
+use aqueduct_testkit::{expect_speed, tier};
 
 use crate::sim::crowd::{Clients, Crowd, Shape};
 use crate::sim::random::scenario_count;
@@ -248,7 +248,7 @@ pub(crate) fn secure() -> Config {
 }
 
 fn compare_pairs(config: &Config) {
-    let mut worse = 0;
+    let mut late = Vec::new();
     // These replay exact runs, which another set of seeds would change.
     let replays = EARLY_OUTAGE_SEEDS.into_iter().chain(CLOSE_PROBE_SEEDS);
     let replays = replays.filter(|it| aqueduct::sim::seed(*it) == *it);
@@ -258,10 +258,13 @@ fn compare_pairs(config: &Config) {
             [Client::Shipped, Client::Waiting].map(|it| scenario.run(config, it));
         if shipped > waiting + scenario.allowance() {
             println!("{shipped:.2?} instead of {waiting:.2?}: {scenario:?}");
-            worse += 1;
+            late.push(seed);
         }
     }
-    assert_eq!(worse, 0, "replay one with AQUEDUCT_SEED");
+    expect_speed(
+        late.is_empty(),
+        format!("these seeds resumed late: {late:?}"),
+    );
 }
 
 #[test]

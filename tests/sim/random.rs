@@ -13,6 +13,7 @@ use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{
     App, Bottleneck, BottleneckId, ConnectionKey, Fate, HostId, Io, Link, Loss, Sim, seeds,
 };
+use aqueduct::time::Time;
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 
@@ -275,8 +276,12 @@ fn config(scenario: &Scenario, end: usize) -> Config {
 /// Checks that every connection error has a cause in the scenario. If the scenario is "orderly" (it
 /// has no restart, abort, linger or drop), also checks that all data was delivered.
 fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
-    for &key in keys {
+    for (number, &key) in keys.iter().enumerate() {
         let report = sim.report(key);
+        let pauses = (number + 1).saturating_sub(scenario.connections as usize);
+        if is_forgotten_handshake(scenario, sim, key, scenario.series[..pauses].iter().sum()) {
+            continue;
+        }
         // The server's application sees an eviction only if it has not dropped the stream yet, so
         // also recognize an eviction by the client's error.
         let is_reset = matches!(
@@ -311,6 +316,22 @@ fn check(scenario: &Scenario, sim: &Sim, keys: &[ConnectionKey]) {
             ));
         }
     }
+}
+
+/// A handshake does not survive a change of address. The server never accepts that connection, so the
+/// UNKNOWN packets for others may end it before its timeout.
+fn is_forgotten_handshake(
+    scenario: &Scenario,
+    sim: &Sim,
+    client: ConnectionKey,
+    began: Duration,
+) -> bool {
+    let report = sim.report(client);
+    let lifetime = began..=report.closed_at.map_or(began, |at| at - Time::ZERO);
+    let has_moved = scenario.disturbances.iter().any(|(at, what)| {
+        lifetime.contains(at) && matches!(what, Disturbance::Rebind | Disturbance::Move(..))
+    });
+    has_moved && sim.peer(client).is_none() && report.failure == Some(CloseReason::Forgotten)
 }
 
 /// Returns false if `end` has an error that nothing in the scenario can cause. It is one of the

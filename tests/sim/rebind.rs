@@ -235,15 +235,19 @@ fn port_change_stalls_at_most_two_rtts() {
     }
 }
 
-/// The two-RTT bound also holds without queuing delay, when the receive window limits the sender.
+/// Without queuing delay, the bound is two RTTs too. But a client that has just filled its window
+/// sends nothing from the new port until a probe timeout, which is a little longer than an RTT.
 #[test]
-fn port_change_stall_is_within_two_rtts_when_rwnd_limited() {
+fn port_change_stall_is_within_an_rtt_and_a_pto_when_rwnd_limited() {
+    let rtt = ms(50);
+    // RFC 9002 s6.2.1, with the granularity of the timer in place of the RTT's variation.
+    let pto = rtt + ms(1) + Config::default().max_ack_delay();
     for congestion in algorithms() {
         for upload in [true, false] {
             for window in [16 << 10, 64 << 10, 256 << 10] {
                 let mut worst = 0.0;
                 for step in 0..tier(2, 10) {
-                    let mut pair = Pair::new(step, Link::new().delay(ms(25)));
+                    let mut pair = Pair::new(step, Link::new().delay(rtt / 2));
                     let time = ms(1_500) + ms(17) * u32::try_from(step).expect("few");
                     let config = Config::default()
                         .with_congestion(congestion.clone())
@@ -254,7 +258,7 @@ fn port_change_stall_is_within_two_rtts_when_rwnd_limited() {
                 println!(
                     "{congestion:?}, upload {upload}, window {window}: {worst:.2} round trips"
                 );
-                assert!(worst <= 2.0, "{worst}");
+                assert!(worst <= (rtt + pto).div_duration_f64(rtt), "{worst}");
             }
         }
     }

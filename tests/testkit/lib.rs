@@ -7,4 +7,4 @@ pub mod statistics;
 mod tiers;
 pub mod wait;
 
-pub use tiers::{cases, in_seed_set, skip, tier};
+pub use tiers::{cases, expect_speed, in_seed_set, skip, tier};

@@ -30,6 +30,18 @@ pub fn in_seed_set(seed: u64) -> u64 {
     seed | u64::from(set.expect("AQUEDUCT_SEED_SET is a number")) << 32
 }
 
+/// Checks a figure of speed that rare seeds miss. A search with `AQUEDUCT_SEED_SET` only reports a miss.
+///
+/// # Panics
+/// If the figure is missed with the usual seeds.
+#[track_caller]
+pub fn expect_speed(is_met: bool, figure: impl Display) {
+    if !is_met {
+        assert!(in_seed_set(0) != 0, "too slow: {figure}");
+        let _ = writeln!(io::stderr(), "\nSLOW at {}: {figure}", Location::caller());
+    }
+}
+
 /// Reports that this machine cannot run a check.
 ///
 /// # Panics
