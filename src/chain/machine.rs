@@ -1,6 +1,7 @@
 //! The application's state machine, and the replicated state around it.
 
 pub use aqueduct_raft::StateMachine;
+use aqueduct_rpc::internal::decode_accepted;
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -40,13 +41,23 @@ impl Write {
         }
     }
 
+    /// Decodes the command of a write that a client has sent.
+    pub(crate) fn decode_new<S: StateMachine>(&self) -> Result<Option<S::Command>, CodecError> {
+        self.command()?.map(|it| Postcard.decode(it)).transpose()
+    }
+
+    /// Decodes the command of a write that a head has accepted.
     pub(crate) fn decode<S: StateMachine>(&self) -> Result<Option<S::Command>, CodecError> {
+        self.command()?.map(decode_accepted).transpose()
+    }
+
+    fn command(&self) -> Result<Option<&[u8]>, CodecError> {
         match self {
             Write::Open(_) => Ok(None),
             Write::Command { command, .. } if command.len() > MESSAGE_BYTES_MAX => {
                 Err(CodecError::new("the command exceeds 4 MiB"))
             }
-            Write::Command { command, .. } => Postcard.decode(command).map(Some),
+            Write::Command { command, .. } => Ok(Some(command)),
         }
     }
 }

@@ -17,6 +17,7 @@ mod recorded;
 use std::collections::VecDeque;
 
 use aqueduct_proto::time::Time;
+use aqueduct_rpc::msg::CodecError;
 use serde::{Deserialize, Serialize};
 
 pub use self::join::{Mark, Plan};
@@ -249,7 +250,8 @@ impl<S: StateMachine> Replica<S> {
         if !self.has_room() {
             return Err(Rejection::Full);
         }
-        self.push(write)?;
+        let command = write.decode_new::<S>().map_err(invalid_command)?;
+        self.log.push(write, command);
         Ok(self.last())
     }
 
@@ -456,8 +458,9 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn push(&mut self, write: Write) -> Result<(), Rejection> {
-        let pushed = self.log.push::<S>(write);
-        pushed.map_err(|error| Rejection::Invalid(format!("invalid command: {error}")))
+        let command = write.decode::<S>().map_err(invalid_command)?;
+        self.log.push(write, command);
+        Ok(())
     }
 
     fn batch(&self, after: u64, last: u64) -> Vec<Write> {
@@ -575,6 +578,10 @@ impl<S: StateMachine> Replica<S> {
             self.promised = 0;
         }
     }
+}
+
+fn invalid_command(error: CodecError) -> Rejection {
+    Rejection::Invalid(format!("invalid command: {error}"))
 }
 
 #[cfg(test)]

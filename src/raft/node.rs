@@ -84,7 +84,7 @@ impl<S: StateMachine> RaftNode<S> {
     ///
     /// # Errors
     /// [`RequestError::maybe_applied`] tells whether the command may take effect nonetheless. One that
-    /// exceeds 4 MiB, or that postcard cannot read back, is [`RequestError::Invalid`].
+    /// exceeds 4 MiB or 256 levels of nesting, or that postcard cannot read back, is [`RequestError::Invalid`].
     ///
     /// # Cancel safety
     /// A cancelled command is applied once or not at all.

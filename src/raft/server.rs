@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use aqueduct_net::tokio::Listener;
+use aqueduct_rpc::internal::decode_accepted;
 use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
 use aqueduct_rpc::msg::{Codec, Hello, Postcard, RpcError, ServerConfig, Status, code};
 use bytes::Bytes;
@@ -145,9 +146,8 @@ impl<C: RaftTypeConfig> RaftService<C> {
     ) -> Result<(Arc<Group<C>>, T), Fault> {
         let group = self.group(&mut body)?;
         group.check_admitted(peer)?;
-        let request = Postcard
-            .decode(&body)
-            .map_err(|error| Fault::new(FaultKind::Malformed, error))?;
+        let request =
+            decode_accepted(&body).map_err(|error| Fault::new(FaultKind::Malformed, error))?;
         Ok((group, request))
     }
 

@@ -1,5 +1,6 @@
 //! What only aqueduct's own crates use. It has no stable API.
 
+pub use crate::msg::codec::decode_accepted;
 pub use crate::msg::codec::fingerprint::Fingerprint;
 pub use crate::msg::tokio::window::{CallSlot, CallWindow};
 use crate::msg::tokio::{RpcClient, RpcServer};

@@ -14,6 +14,12 @@ pub(crate) enum Value {
         ttl: Option<u8>,
         rest: (u8, Vec<u8>),
     },
+    Nested(Box<Value>),
+}
+
+/// Returns a value with this many levels.
+pub(crate) fn nested(levels: usize) -> Value {
+    (0..levels).fold(Value::Plain, |inner, _| Value::Nested(inner.into()))
 }
 
 /// Returns a value that decodes without an error, but as another one.
@@ -29,6 +35,8 @@ pub(crate) enum Command {
     RespondUnreadably,
     BecomeUnreadable,
     Panic,
+    /// Gives the state this many levels.
+    Deepen(usize),
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -52,6 +60,7 @@ impl StateMachine for Careless {
             Command::Pad(_) => {}
             Command::RespondUnreadably => return misread(),
             Command::BecomeUnreadable => self.value = Value::Json(1.into()),
+            Command::Deepen(levels) => self.value = nested(levels),
             Command::Panic => panic!("as commanded"),
         }
         Value::Plain

@@ -2,9 +2,7 @@
 
 use std::collections::VecDeque;
 
-use aqueduct_rpc::msg::CodecError;
-
-use crate::machine::{StateMachine, Write};
+use crate::machine::Write;
 
 /// The writes after `base`, each with its decoded command until that is applied.
 #[derive(Clone, Hash, Debug)]
@@ -40,18 +38,14 @@ impl<C> Log<C> {
         self.base + self.slots.len() as u64
     }
 
-    pub(super) fn push<S: StateMachine<Command = C>>(
-        &mut self,
-        write: Write,
-    ) -> Result<(), CodecError> {
-        let (command, start) = (write.decode::<S>()?, self.end);
+    pub(super) fn push(&mut self, write: Write, command: Option<C>) {
+        let start = self.end;
         self.end += write.bytes() as u64;
         self.slots.push_back(Slot {
             write,
             command,
             start,
         });
-        Ok(())
     }
 
     pub(super) fn bytes_after(&self, index: u64) -> u64 {

@@ -7,22 +7,25 @@ use aqueduct_rpc::msg::{Codec, Postcard};
 
 const NOW: Time = Time::ZERO;
 
-fn replica(lease: u64, members: &[u64], joiner: Option<u64>) -> Replica<Store> {
+fn chain(members: &[u64], joiner: Option<u64>) -> Chain {
     let member = |id| Member {
         id,
         address: String::new(),
         lease: id,
         since: 1,
     };
-    let chain = Chain {
+    Chain {
         id: 1,
         machine: Store::NAME.into(),
         epoch: 1,
         members: members.iter().copied().map(member).collect(),
         joiner: joiner.map(member),
-    };
+    }
+}
+
+fn replica(lease: u64, members: &[u64], joiner: Option<u64>) -> Replica<Store> {
     let mut replica = Replica::new(State::default(), Vec::new()).unwrap();
-    replica.configure(&chain, lease);
+    replica.configure(&chain(members, joiner), lease);
     replica.extend_lease(Time::MAX);
     replica
 }
@@ -176,4 +179,38 @@ fn joiner_is_promoted_only_with_every_write_stored_as_committed() {
     assert!(!sole.may_promote());
     sole.handle_ack(ack(1)).unwrap();
     assert!(sole.may_promote());
+}
+
+/// A list whose commands are as deep as they are long.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct List(Option<Box<List>>);
+
+impl StateMachine for List {
+    const NAME: &str = "list";
+    type Command = List;
+    type Response = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: u64, list: List) {
+        *self = list;
+    }
+
+    fn query(&self, (): &()) {}
+}
+
+#[test]
+fn a_deep_command_is_refused_from_a_client_but_read_from_the_log() {
+    let list = |len| Write::Command {
+        session: 1,
+        seq: 1,
+        ack_below: 1,
+        command: [vec![1; len], vec![0]].concat().into(),
+    };
+    let mut head = Replica::<List>::new(State::default(), vec![list(500)]).unwrap();
+    head.configure(&chain(&[1, 2], None), 1);
+    head.extend_lease(Time::MAX);
+    let refused = head.propose(NOW, list(1_000_000)).unwrap_err();
+    assert!(refused.to_string().contains("256 levels"), "{refused}");
+    assert_eq!(head.propose(NOW, list(100)), Ok(2));
 }

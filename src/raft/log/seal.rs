@@ -5,8 +5,7 @@
 
 use std::fmt;
 
-use aqueduct_rpc::internal::Fingerprint;
-use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::internal::{Fingerprint, decode_accepted};
 use bytes::{BufMut, Bytes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -54,8 +53,7 @@ pub(super) fn unseal<T: DeserializeOwned>(sealed: &[u8]) -> Result<T, UnsealErro
     if u32::from_be_bytes(*sum) != crc32c::crc32c(body) {
         return Err(UnsealError::Checksum);
     }
-    let decoded = Postcard.decode(body);
-    decoded.map_err(|error| UnsealError::Decode(error.to_string()))
+    decode_accepted(body).map_err(|error| UnsealError::Decode(error.to_string()))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 
-use aqueduct_rpc::internal::Fingerprint;
+use aqueduct_rpc::internal::{Fingerprint, decode_accepted};
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 use bytes::Bytes;
 use openraft::{BasicNode, LogId, SnapshotMeta, StoredMembership};
@@ -25,7 +25,7 @@ pub(super) trait Machine: Any + Send {
 
 impl<S: StateMachine> Machine for S {
     fn apply_encoded(&mut self, index: u64, command: &[u8]) -> Result<Response, CodecError> {
-        let response = self.apply(index, Postcard.decode(command)?);
+        let response = self.apply(index, decode_accepted(command)?);
         Ok(Postcard
             .encode_checked(&response)
             .map_err(|it| it.to_string()))
@@ -39,7 +39,7 @@ impl<S: StateMachine> Machine for S {
         let (fingerprint, bytes) = (Fingerprint::of(&self)?, Postcard.encode(&self)?);
         // Make room for the decoded copy.
         drop(self);
-        fingerprint.verify(Postcard.decode::<S>(&bytes))?;
+        fingerprint.verify(decode_accepted::<S>(&bytes))?;
         Ok(bytes)
     }
 }
@@ -59,7 +59,7 @@ impl MachineType {
         MachineType {
             name: S::NAME,
             default: || Box::new(S::default()),
-            decode: |bytes| Ok(Box::new(Postcard.decode::<S>(bytes)?)),
+            decode: |bytes| Ok(Box::new(decode_accepted::<S>(bytes)?)),
         }
     }
 }

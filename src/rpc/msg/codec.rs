@@ -1,15 +1,19 @@
 //! Serialization of bodies with postcard or JSON.
 
+mod depth;
 #[cfg_attr(
     not(feature = "tokio"),
     allow(unreachable_pub, reason = "only `internal` exports it")
 )]
 pub(crate) mod fingerprint;
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::depth::{DEPTH_MAX, Levels, too_deep};
 use self::fingerprint::Fingerprint;
 use super::error::{RpcError, Status, code};
 
@@ -70,6 +74,9 @@ pub trait Codec {
 /// It stores neither field names nor type tags. It therefore writes, but cannot read, a
 /// `serde_json::Value` or a type with serde's `skip_serializing_if`, `untagged` or `tag`.
 /// [`Postcard::encode_checked`] refuses such values.
+///
+/// It decodes at most 256 levels of nesting, so that a recursive type cannot overflow the stack.
+/// Each struct, tuple, collection, `Some` and enum variant with data is one level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Postcard;
 
@@ -95,9 +102,29 @@ impl Postcard {
         &self,
         value: &T,
     ) -> Result<Bytes, CodecError> {
-        let (fingerprint, bytes) = (Fingerprint::of(value)?, self.encode(value)?);
+        // The fingerprint comes first, because it stops at the limit and the encoder does not.
+        let fingerprint = Fingerprint::within(value, DEPTH_MAX)?;
+        let bytes = self.encode(value)?;
         fingerprint.verify(self.decode::<T>(&bytes))?;
         Ok(bytes)
+    }
+}
+
+/// Like [`Postcard::decode`], but without the limit on depth. It is for what a node has stored, or a
+/// member of its cluster has accepted. Refusing that would lose data or split the replicas.
+///
+/// # Errors
+/// If the bytes are not exactly one valid value.
+#[cfg(feature = "tokio")]
+pub fn decode_accepted<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
+    whole(postcard::take_from_bytes(body))
+}
+
+/// Returns the decoded value, unless bytes follow it.
+fn whole<T>(decoded: postcard::Result<(T, &[u8])>) -> Result<T, CodecError> {
+    match decoded.map_err(explain)? {
+        (value, []) => Ok(value),
+        _ => Err(CodecError::decode("bytes follow the value")),
     }
 }
 
@@ -120,12 +147,12 @@ impl Codec for Postcard {
     }
 
     fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CodecError> {
-        let (value, rest) = postcard::take_from_bytes(body).map_err(explain)?;
-        if rest.is_empty() {
-            Ok(value)
-        } else {
-            Err(CodecError::decode("bytes follow the value"))
+        let (mut input, is_too_deep) = (postcard::Deserializer::from_bytes(body), Cell::new(false));
+        let value = T::deserialize(Levels::new(&is_too_deep).limit(&mut input));
+        if is_too_deep.get() {
+            return Err(CodecError::Decode(too_deep()));
         }
+        whole(value.and_then(|value| Ok((value, input.finalize()?))))
     }
 }
 

@@ -8,6 +8,7 @@ use std::fmt::Display;
 use serde::ser::{self, Serialize};
 
 use super::CodecError;
+use super::depth::too_deep;
 
 /// A hash of what a value serializes. It detects mistakes, not attacks, and is never stored.
 ///
@@ -22,7 +23,13 @@ impl Fingerprint {
     /// # Errors
     /// If the value cannot be serialized, or omits a field.
     pub fn of<T: Serialize>(value: &T) -> Result<Self, CodecError> {
-        hash(value).map(Fingerprint).map_err(CodecError::encode)
+        Self::within(value, usize::MAX)
+    }
+
+    /// Like [`Fingerprint::of`], but fails if the value has more than this many levels.
+    pub(super) fn within<T: Serialize>(value: &T, levels: usize) -> Result<Self, CodecError> {
+        let hash = value.serialize(Hasher { levels });
+        hash.map(Fingerprint).map_err(CodecError::encode)
     }
 
     /// Checks the result of decoding the value that has this fingerprint.
@@ -53,10 +60,6 @@ impl ser::Error for Error {
     }
 }
 
-fn hash<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
-    value.serialize(Hasher)
-}
-
 /// Combines two hashes so that their order matters.
 fn mix(first: u64, second: u64) -> u64 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -64,22 +67,48 @@ fn mix(first: u64, second: u64) -> u64 {
     (mixed ^ mixed >> 32).wrapping_mul(ODD).rotate_left(29)
 }
 
-struct Hasher;
+#[derive(Clone, Copy)]
+struct Hasher {
+    /// The levels that the value may still open.
+    levels: usize,
+}
+
+impl Hasher {
+    /// Returns the hasher for the contents of a value.
+    fn descend(self) -> Result<Self, Error> {
+        let levels = self.levels.checked_sub(1);
+        let levels = levels.ok_or_else(|| Error(too_deep()))?;
+        Ok(Hasher { levels })
+    }
+
+    fn ordered(self, variant: u32) -> Result<Ordered, Error> {
+        let (hasher, hash) = (self.descend()?, variant.into());
+        Ok(Ordered { hasher, hash })
+    }
+
+    fn unordered(self) -> Result<Unordered, Error> {
+        let (hasher, sum, key) = (self.descend()?, 0, 0);
+        Ok(Unordered { hasher, sum, key })
+    }
+}
 
 /// The hash of a tuple or struct so far.
-struct Ordered(u64);
+struct Ordered {
+    hasher: Hasher,
+    hash: u64,
+}
 
 /// The hash of a sequence or map so far.
-#[derive(Default)]
 struct Unordered {
+    hasher: Hasher,
     sum: u64,
     key: u64,
 }
 
-/// Defines methods of the serializer that cannot fail.
+/// Defines methods of the serializer for values that contain no other value.
 macro_rules! methods {
-    ($($name:ident($($argument:tt: $type:ty),*) -> $output:ty = $value:expr;)*) => {$(
-        fn $name(self, $($argument: $type),*) -> Result<$output, Error> {
+    ($($name:ident($($argument:tt: $type:ty),*) = $value:expr;)*) => {$(
+        fn $name(self, $($argument: $type),*) -> Result<u64, Error> {
             Ok($value)
         }
     )*};
@@ -97,42 +126,72 @@ impl ser::Serializer for Hasher {
     type SerializeStructVariant = Ordered;
 
     methods! {
-        serialize_bool(value: bool) -> u64 = value.into();
-        serialize_char(value: char) -> u64 = value.into();
-        serialize_u8(value: u8) -> u64 = value.into();
-        serialize_u16(value: u16) -> u64 = value.into();
-        serialize_u32(value: u32) -> u64 = value.into();
-        serialize_u64(value: u64) -> u64 = value;
-        serialize_i8(value: i8) -> u64 = value as u64;
-        serialize_i16(value: i16) -> u64 = value as u64;
-        serialize_i32(value: i32) -> u64 = value as u64;
-        serialize_i64(value: i64) -> u64 = value as u64;
-        serialize_u128(value: u128) -> u64 = mix((value >> 64) as u64, value as u64);
-        serialize_i128(value: i128) -> u64 = mix((value >> 64) as u64, value as u64);
-        serialize_f32(value: f32) -> u64 = value.to_bits().into();
-        serialize_f64(value: f64) -> u64 = value.to_bits();
-        serialize_str(value: &str) -> u64 = value.len() as u64;
-        serialize_bytes(value: &[u8]) -> u64 = value.len() as u64;
-        serialize_none() -> u64 = 0;
-        serialize_unit() -> u64 = 0;
-        serialize_unit_struct(_: &str) -> u64 = 0;
-        serialize_unit_variant(_: &str, at: u32, _: &str) -> u64 = at.into();
-        serialize_tuple(_: usize) -> Ordered = Ordered(0);
-        serialize_tuple_struct(_: &str, _: usize) -> Ordered = Ordered(0);
-        serialize_tuple_variant(_: &str, at: u32, _: &str, _: usize) -> Ordered = Ordered(at.into());
-        serialize_struct(_: &str, _: usize) -> Ordered = Ordered(0);
-        serialize_struct_variant(_: &str, at: u32, _: &str, _: usize) -> Ordered = Ordered(at.into());
-        serialize_seq(_: Option<usize>) -> Unordered = Unordered::default();
+        serialize_bool(value: bool) = value.into();
+        serialize_char(value: char) = value.into();
+        serialize_u8(value: u8) = value.into();
+        serialize_u16(value: u16) = value.into();
+        serialize_u32(value: u32) = value.into();
+        serialize_u64(value: u64) = value;
+        serialize_i8(value: i8) = value as u64;
+        serialize_i16(value: i16) = value as u64;
+        serialize_i32(value: i32) = value as u64;
+        serialize_i64(value: i64) = value as u64;
+        serialize_u128(value: u128) = mix((value >> 64) as u64, value as u64);
+        serialize_i128(value: i128) = mix((value >> 64) as u64, value as u64);
+        serialize_f32(value: f32) = value.to_bits().into();
+        serialize_f64(value: f64) = value.to_bits();
+        serialize_str(value: &str) = value.len() as u64;
+        serialize_bytes(value: &[u8]) = value.len() as u64;
+        serialize_none() = 0;
+        serialize_unit() = 0;
+        serialize_unit_struct(_: &str) = 0;
+        serialize_unit_variant(_: &str, at: u32, _: &str) = at.into();
+    }
+
+    fn serialize_tuple(self, _: usize) -> Result<Ordered, Error> {
+        self.ordered(0)
+    }
+
+    fn serialize_tuple_struct(self, _: &str, _: usize) -> Result<Ordered, Error> {
+        self.ordered(0)
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        _: &str,
+        at: u32,
+        _: &str,
+        _: usize,
+    ) -> Result<Ordered, Error> {
+        self.ordered(at)
+    }
+
+    fn serialize_struct(self, _: &str, _: usize) -> Result<Ordered, Error> {
+        self.ordered(0)
+    }
+
+    fn serialize_struct_variant(
+        self,
+        _: &str,
+        at: u32,
+        _: &str,
+        _: usize,
+    ) -> Result<Ordered, Error> {
+        self.ordered(at)
+    }
+
+    fn serialize_seq(self, _: Option<usize>) -> Result<Unordered, Error> {
+        self.unordered()
     }
 
     fn serialize_map(self, len: Option<usize>) -> Result<Unordered, Error> {
         let why = "postcard cannot write a map of unknown length, as `#[serde(flatten)]` makes";
-        len.map(|_| Unordered::default())
-            .ok_or_else(|| Error(why.into()))
+        len.ok_or_else(|| Error(why.into()))?;
+        self.unordered()
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
-        Ok(mix(1, hash(value)?))
+        Ok(mix(1, value.serialize(self.descend()?)?))
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -140,7 +199,7 @@ impl ser::Serializer for Hasher {
         _: &str,
         value: &T,
     ) -> Result<u64, Error> {
-        hash(value)
+        value.serialize(self.descend()?)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -150,7 +209,7 @@ impl ser::Serializer for Hasher {
         _: &str,
         value: &T,
     ) -> Result<u64, Error> {
-        Ok(mix(at.into(), hash(value)?))
+        Ok(mix(at.into(), value.serialize(self.descend()?)?))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -166,7 +225,7 @@ macro_rules! ordered {
             type Error = Error;
 
             fn $add<T: Serialize + ?Sized>(&mut self, $(_: $name,)? value: &T) -> Result<(), Error> {
-                self.0 = mix(self.0, hash(value)?);
+                self.hash = mix(self.hash, value.serialize(self.hasher)?);
                 Ok(())
             }
 
@@ -178,7 +237,7 @@ macro_rules! ordered {
             })?
 
             fn end(self) -> Result<u64, Error> {
-                Ok(self.0)
+                Ok(self.hash)
             }
         }
     };
@@ -208,12 +267,13 @@ impl ser::SerializeMap for Unordered {
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        self.key = hash(key)?;
+        self.key = key.serialize(self.hasher)?;
         Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.sum = self.sum.wrapping_add(mix(self.key, hash(value)?));
+        let value = value.serialize(self.hasher)?;
+        self.sum = self.sum.wrapping_add(mix(self.key, value));
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! Tests of the check that a value can be read back.
 
-use std::collections::{BinaryHeap, HashMap, HashSet};
+use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 use std::net::IpAddr;
 
 use serde::Deserialize;
@@ -99,4 +99,85 @@ fn a_map_that_is_stored_as_json_text_is_accepted() {
     let value = Text((0..50).zip(1..).collect());
     let bytes = Postcard.encode_checked(&value).unwrap();
     assert_eq!(Postcard.decode(&bytes), Ok(value));
+}
+
+/// Has a way to nest for each kind of value in serde's data model.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+enum Nest {
+    End,
+    Newtype(Box<Nest>),
+    Tuple(u8, Box<Nest>),
+    Struct { inner: Box<Nest> },
+    InOption(Option<Box<Nest>>),
+    InList(Vec<Nest>),
+    InKey(BTreeMap<Nest, u8>),
+    InValue(BTreeMap<u8, Nest>),
+    InPair(Box<(u8, Nest)>),
+    InNewtype(Box<Wrapped>),
+    InUnnamed(Box<Numbered>),
+    InNamed(Box<Named>),
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+struct Wrapped(Nest);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+struct Numbered(u8, Nest);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+struct Named {
+    inner: Nest,
+}
+
+type Wrap = fn(Nest) -> Nest;
+
+/// Each way to nest, with the levels that it takes.
+const WRAPS: [(Wrap, usize); 11] = [
+    (|it| Nest::Newtype(it.into()), 1),
+    (|it| Nest::Tuple(7, it.into()), 1),
+    (|it| Nest::Struct { inner: it.into() }, 1),
+    (|it| Nest::InOption(Some(it.into())), 2),
+    (|it| Nest::InList(vec![Nest::End, it]), 2),
+    (|it| Nest::InKey([(it, 7)].into()), 2),
+    (|it| Nest::InValue([(7, it)].into()), 2),
+    (|it| Nest::InPair((7, it).into()), 2),
+    (|it| Nest::InNewtype(Wrapped(it).into()), 2),
+    (|it| Nest::InUnnamed(Numbered(7, it).into()), 2),
+    (|inner| Nest::InNamed(Named { inner }.into()), 2),
+];
+
+fn nest(wrap: Wrap, times: usize) -> Nest {
+    (0..times).fold(Nest::End, |inner, _| wrap(inner))
+}
+
+#[test]
+fn every_kind_of_nesting_has_the_same_limit() {
+    for (wrap, levels) in WRAPS {
+        let deepest = nest(wrap, DEPTH_MAX / levels);
+        let bytes = Postcard.encode_checked(&deepest).unwrap();
+        assert_eq!(Postcard.decode(&bytes).as_ref(), Ok(&deepest));
+
+        let deeper = Nest::Newtype(deepest.into());
+        let bytes = Postcard.encode(&deeper).unwrap();
+        let refused = Postcard.decode::<Nest>(&bytes);
+        assert_eq!(refused, Err(CodecError::Decode(too_deep())));
+        assert_refused(deeper, "more than 256 levels");
+    }
+}
+
+#[test]
+fn a_million_levels_do_not_overflow_the_stack() {
+    let refused = Postcard.decode::<Nest>(&[1; 1_000_000]);
+    assert_eq!(refused, Err(CodecError::Decode(too_deep())));
+    // Dropping it would recurse too.
+    let value = std::mem::ManuallyDrop::new(nest(WRAPS[0].0, 1_000_000));
+    let refused = Postcard.encode_checked(&*value);
+    assert_eq!(refused, Err(CodecError::Encode(too_deep())));
+}
+
+#[test]
+fn width_does_not_count_as_depth() {
+    let wide = Nest::InList((0..1_000).map(|_| nest(WRAPS[4].0, 10)).collect());
+    let bytes = Postcard.encode_checked(&wide).unwrap();
+    assert_eq!(Postcard.decode(&bytes), Ok(wide));
 }

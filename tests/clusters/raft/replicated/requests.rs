@@ -8,7 +8,7 @@ use aqueduct_secure::PrivateKey;
 
 use super::trap::Trapped;
 use crate::kv::cluster::{run, until};
-use crate::unreadable::{Careless, Command, Value, misread};
+use crate::unreadable::{Careless, Command, Value, misread, nested};
 
 const PLAIN: Command = Command::Echo(Value::Plain);
 
@@ -39,6 +39,7 @@ fn unreadable_and_oversized_commands_are_not_proposed() {
         for (command, cause) in [
             (Command::Echo(misread()), "`ttl`"),
             (Command::Echo(Value::Json(1.into())), "serde_json::Value"),
+            (Command::Echo(nested(256)), "more than 256 levels"),
             (sized((4 << 20) + 1), "the limit is 4194304"),
         ] {
             let error = node.write(&command).await.unwrap_err();
@@ -64,6 +65,24 @@ fn unreadable_and_oversized_commands_are_not_proposed() {
             node.write(&PLAIN).await,
             Err(RequestError::Stopped(_))
         ));
+    });
+}
+
+#[test]
+fn a_state_may_be_deeper_than_a_command() {
+    run(async {
+        let directory = tempfile::tempdir().unwrap();
+        let node = start(directory.path(), 2).await;
+        node.write(&Command::Deepen(1_000)).await.unwrap();
+        let mut count = 1;
+        while node.status().unwrap().purged_index < 4 {
+            let deepest = Command::Echo(nested(255));
+            assert_eq!(node.write(&deepest).await, Ok(nested(255)));
+            count += 1;
+        }
+        node.shutdown().await.unwrap();
+        let node = start(directory.path(), 2).await;
+        assert_eq!(node.read(&true).await, Ok(Ok(count)));
     });
 }
 
