@@ -7,7 +7,7 @@ use aqueduct::msg::{CallOptions, ClientConfig, Hello, ServerConfig};
 use bytes::Bytes;
 use tokio::io::duplex;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The time that the server's only handler needs for a call.
 const WORK: Duration = Duration::from_millis(60);
@@ -15,6 +15,10 @@ const WORK: Duration = Duration::from_millis(60);
 const FINISHES: u16 = 1;
 /// The method whose handler stops when it is cancelled.
 const STOPS: u16 = 2;
+/// The method whose handler takes 15 times as long.
+const SLOW: u16 = 3;
+/// The method whose handler takes a sixtieth of the time.
+const QUICK: u16 = 4;
 
 struct Scene {
     _server: RpcServer,
@@ -30,6 +34,10 @@ impl Scene {
         let server = RpcServer::new(Hello::default(), config, |cx: CallCx, body| async move {
             if cx.method == FINISHES {
                 sleep(WORK).await;
+            } else if cx.method == SLOW {
+                sleep(WORK * 15).await;
+            } else if cx.method == QUICK {
+                sleep(WORK / 60).await;
             } else if timeout(WORK, cx.cancelled()).await.is_ok() {
                 return Ok(Bytes::new());
             }
@@ -58,19 +66,21 @@ impl Scene {
     ) -> JoinSet<bool> {
         let mut calls = JoinSet::new();
         for client in self.clients.iter().cycle().take(count) {
-            let client = client.clone();
-            let options = CallOptions {
-                timeout: Some(limit),
-                ..CallOptions::default()
-            };
-            calls.spawn(async move {
-                let response = client.call_with(method, "done".into(), &options).await;
-                response.is_ok_and(|it| it == "done")
-            });
+            calls.spawn(call(client.clone(), method, limit));
             sleep(gap).await;
         }
         calls
     }
+}
+
+/// Returns whether the call has succeeded.
+async fn call(client: RpcClient, method: u16, limit: Duration) -> bool {
+    let options = CallOptions {
+        timeout: Some(limit),
+        ..CallOptions::default()
+    };
+    let response = client.call_with(method, "done".into(), &options).await;
+    response.is_ok_and(|it| it == "done")
 }
 
 async fn successes(calls: JoinSet<bool>) -> usize {
@@ -105,4 +115,49 @@ async fn burst_that_fits_its_deadline_is_served_whole() {
     let last = burst(90, WORK * 101).await;
     assert_eq!(successes(impatient).await, 0);
     assert_eq!(successes(first).await + successes(last).await, 100);
+}
+
+/// Each caller begins its next call when the last has ended, so the queue never empties.
+#[tokio::test(start_paused = true)]
+async fn one_slow_call_has_no_lasting_effect() {
+    let limit = WORK * 40;
+    // These wait for 55% to 85% of their timeout.
+    for callers in [23, 28, 35] {
+        let (scene, start, mut loops) = (Scene::new(1).await, Instant::now(), JoinSet::new());
+        for caller in 0..callers {
+            let client = scene.clients[0].clone();
+            loops.spawn(async move {
+                let mut late_failures = 0;
+                for number in 0.. {
+                    if start.elapsed() > limit * 10 {
+                        break;
+                    }
+                    let is_slow = (caller, number) == (0, 3);
+                    let method = if is_slow { SLOW } else { FINISHES };
+                    let is_late = start.elapsed() > limit * 6;
+                    let is_served = call(client.clone(), method, limit).await;
+                    late_failures += usize::from(is_late && !is_served);
+                }
+                late_failures
+            });
+        }
+        let late_failures: usize = loops.join_all().await.into_iter().sum();
+        assert_eq!(late_failures, 0, "with {callers} callers");
+    }
+}
+
+/// Most calls are quick, but the slow ones take nearly all of the capacity.
+#[tokio::test(start_paused = true)]
+async fn overload_by_a_few_slow_calls_leaves_the_handlers_useful() {
+    let (scene, limit) = (Scene::new(1).await, WORK * 8);
+    let (mut slow, mut quick) = (JoinSet::new(), JoinSet::new());
+    // A round has 80 ms of work, and lasts two thirds of that.
+    for _ in 0..300 {
+        let start = |method| call(scene.clients[0].clone(), method, limit);
+        slow.spawn(start(FINISHES));
+        (0..20).for_each(|_| _ = quick.spawn(start(QUICK)));
+        sleep(Duration::from_millis(53)).await;
+    }
+    let useful = WORK * successes(slow).await as u32 + WORK / 60 * successes(quick).await as u32;
+    assert!(useful >= Duration::from_millis(53 * 270), "{useful:?}");
 }

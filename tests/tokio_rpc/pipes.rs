@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use aqueduct::msg::tokio::RpcClient;
 use aqueduct::msg::{
-    CALLS_MAX, CallOptions, ClientConfig, Hello, Json, Mismatch, NAME_BYTES_MAX, Postcard,
-    RpcError, ServerConfig, code,
+    CALLS_MAX, CallOptions, ClientConfig, Hello, Json, Mismatch, NAME_BYTES_MAX, Postcard, Role,
+    RpcError, ServerConfig, Session, code,
 };
+use aqueduct::time::Time;
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::{assert_bytes, bytes};
@@ -599,4 +600,58 @@ async fn connections_over_the_limit_are_closed() {
     for client in [second, third] {
         assert_eq!(client.call(ECHO, "x".into()).await.unwrap(), "x");
     }
+}
+
+/// Waits for data, and returns all that has arrived.
+async fn read_some(pipe: &mut DuplexStream) -> Vec<u8> {
+    let mut data = Vec::with_capacity(PIPE);
+    pipe.read_buf(&mut data).await.unwrap();
+    data
+}
+
+/// The client's task is not polled between the end of the stream and the call, as when its runtime
+/// stands still.
+#[tokio::test(start_paused = true)]
+async fn call_is_not_sent_into_a_stream_whose_end_is_waiting() {
+    let (ours, mut theirs) = duplex(PIPE);
+    let mut server = Session::new(Role::Acceptor, Hello::default());
+    theirs
+        .write_all(&server.poll_output().unwrap())
+        .await
+        .unwrap();
+    let client = over(ours, Hello::default()).await.unwrap();
+    server.handle_bytes(Time::ZERO, &read_some(&mut theirs).await);
+    server.ping(Time::ZERO).unwrap();
+    theirs
+        .write_all(&server.poll_output().unwrap())
+        .await
+        .unwrap();
+    theirs.shutdown().await.unwrap();
+    let error = client.call(ECHO, "late".into()).await.unwrap_err();
+    assert!(!error.maybe_executed(), "{error}");
+}
+
+/// The client writes its call before it sees anything of the server's pings and close.
+#[tokio::test(start_paused = true)]
+async fn call_to_a_server_that_has_given_up_on_its_pings_may_be_retried() {
+    let fixture = TestServer::new();
+    let ((ours, mut near), (mut far, theirs)) = (duplex(PIPE), duplex(PIPE));
+    fixture.server.serve_io(theirs).unwrap();
+    let config = ClientConfig {
+        pings: None,
+        ..ClientConfig::default()
+    };
+    let connecting = tokio::spawn(RpcClient::over_io(ours, Hello::default(), config));
+    far.write_all(&read_some(&mut near).await).await.unwrap();
+    near.write_all(&read_some(&mut far).await).await.unwrap();
+    let client = connecting.await.unwrap().unwrap();
+    let mut unread = Vec::new();
+    far.read_to_end(&mut unread).await.unwrap();
+
+    let call = tokio::spawn(async move { client.call(ECHO, "late".into()).await });
+    assert!(read_some(&mut near).await.ends_with(b"late"));
+    near.write_all(&unread).await.unwrap();
+    drop(near);
+    let error = call.await.unwrap().unwrap_err();
+    assert!(!error.maybe_executed(), "{error}");
 }

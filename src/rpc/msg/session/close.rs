@@ -68,6 +68,13 @@ impl Session {
         }
     }
 
+    /// Like [`Session::fail`], but sends GOAWAY, so that the peer learns which calls it may retry.
+    pub(super) fn end(&mut self, error: &RpcError, text: &str) {
+        self.fail(error);
+        self.frame_queue
+            .push(&go_away_frame(self.last_peer_id, text));
+    }
+
     /// Closes the session and fails all calls. Only those that were sent may have been executed.
     pub(super) fn fail(&mut self, error: &RpcError) {
         if self.is_closed() {
@@ -113,7 +120,7 @@ fn after_sending(error: &RpcError) -> RpcError {
     }
 }
 
-pub(super) fn go_away_frame(last_id: u64, text: &str) -> Frame {
+fn go_away_frame(last_id: u64, text: &str) -> Frame {
     let text = Status::new(0, text);
     let payload = [&last_id.to_be_bytes()[..], text.short_text().as_bytes()].concat();
     Frame::new(Kind::GoAway, 0).with_payload(payload.into())

@@ -6,7 +6,6 @@ use bytes::Buf;
 #[cfg(feature = "tokio")]
 use bytes::BytesMut;
 
-use super::close::go_away_frame;
 use super::{CALLS_MAX, Event, INLINE_BYTES_MAX, Phase, Request, Served, Session, error_frame};
 use crate::msg::error::{RpcError, Status, code, decode_text};
 use crate::msg::ext::Ext;
@@ -70,12 +69,6 @@ impl Session {
     /// Ends the session, and reports the protocol violation to the peer in GOAWAY.
     fn violation(&mut self, what: &str) {
         self.end(&RpcError::Protocol(what.to_owned()), what);
-    }
-
-    fn end(&mut self, error: &RpcError, text: &str) {
-        self.fail(error);
-        self.frame_queue
-            .push(&go_away_frame(self.last_peer_id, text));
     }
 
     fn handle_frame(&mut self, frame: Frame) -> Result<(), Violation> {

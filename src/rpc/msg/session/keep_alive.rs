@@ -193,7 +193,7 @@ impl Session {
                 Some(PingEvent::Down) => {
                     let silence = now - self.keep_alive.heard_at;
                     let why = format!("the peer has been silent for {silence:.1?}");
-                    self.fail(&RpcError::NotSent(why));
+                    self.end(&RpcError::NotSent(why), "pings went unanswered");
                 }
                 Some(PingEvent::Up | PingEvent::Suspect(_)) => {}
             }

@@ -15,7 +15,7 @@ use super::link::Link;
 use crate::msg::calls::linger;
 use crate::msg::link_core::{LinkCore, READ_BYTES, WRITE_BYTES, fill_batch};
 
-/// How many times the task writes and reads before it yields. One read can return 4,096 frames of
+/// How many times the task reads and writes before it yields. One read can return 4,096 frames of
 /// the minimum size, which take a few milliseconds to process.
 const ROUNDS_MAX: usize = 2;
 
@@ -102,10 +102,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         }
     }
 
-    /// Writes, reads and checks deadlines once. Returns whether there was any progress.
+    /// Reads, writes and checks deadlines once. Returns whether there was any progress.
     fn round(&mut self, cx: &mut Context<'_>) -> bool {
-        let wrote = self.write(cx);
+        // The stream may have ended while the runtime stood still. A call that is not yet written can
+        // then be retried, so read what is waiting and the end behind it first.
         let read = self.read(cx);
+        if read {
+            self.read(cx);
+        }
+        let wrote = self.write(cx);
         let fired = self.handle_deadlines(cx);
         wrote || read || fired
     }
