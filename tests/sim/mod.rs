@@ -34,6 +34,7 @@ mod reorder;
 mod restart;
 mod send_limits;
 mod simulator;
+mod slow_readers;
 mod small_mtu;
 mod states;
 mod tcp;

@@ -268,7 +268,7 @@ impl Connection {
         // memory is short. A connection is never evicted for its unread datagrams, so they must not
         // fill the last quarter of the memory budget.
         let is_first = self.datagrams.queues().arrived.items.is_empty();
-        let has_room = (is_first || !self.account.is_tight()) && self.account.admits(after);
+        let has_room = (is_first || self.account.has_spare_share()) && self.account.admits(after);
         self.datagrams.queues().counts.unread += if self.released || !has_room {
             1
         } else {

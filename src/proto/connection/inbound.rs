@@ -451,7 +451,7 @@ impl Connection {
             // A gap suggests a loss, to which the peer may respond with FEC repair packets. Keep
             // recent data, because decoding them needs it.
             self.receiver
-                .keep_history(self.is_fec_useful() && !self.account.is_tight());
+                .keep_history(self.is_fec_useful() && self.account.has_spare_share());
         }
         if self.receiver.is_complete() && self.fin_order == FinOrder::None {
             self.fin_order = FinOrder::TheirsFirst;

@@ -1,7 +1,7 @@
 //! The transport parameters that a listener announces in its SYNACKs.
 
 use crate::config::{Config, TcpMode};
-use crate::stream::SMALL_WINDOW;
+use crate::stream::first_window;
 use crate::wire::{Options, Window};
 
 /// The parameters of a SYNACK. Only the window varies, with memory pressure.
@@ -40,14 +40,9 @@ impl Offer {
         self.options.features.unwrap_or(0) & Options::SECURE != 0
     }
 
-    /// Returns the parameters for a new connection. `is_tight` means that memory is short, in which
-    /// case the window is small.
-    pub(super) fn narrowed(self, is_tight: bool) -> Self {
-        let window = if is_tight {
-            self.window.min(Window::new(SMALL_WINDOW))
-        } else {
-            self.window
-        };
+    /// Returns the parameters for a new connection that has this share of the memory.
+    pub(super) fn within(self, share: usize) -> Self {
+        let window = Window::new(first_window(self.window.get(), share));
         Offer { window, ..self }
     }
 }

@@ -182,7 +182,7 @@ impl Endpoint {
         syn: &Opening,
     ) -> Result<Route<'d>, DropReason> {
         may_reply(incoming.meta)?;
-        let offer = self.offer.narrowed(self.budget.is_tight());
+        let offer = self.offer.within(self.budget.share());
         let params = SynParams::new(&packet, syn);
         let issued = self
             .cookies

@@ -3,8 +3,8 @@
 //! | Budget in use | Effect |
 //! |---|---|
 //! | Below 3/4 | Windows and buffers are tuned normally |
-//! | From 3/4 | Windows and send buffers are small |
-//! | From 15/16 | SYNs are ignored, and the longest-stalled connections are reset |
+//! | From 3/4 | No window or send buffer exceeds a connection's share |
+//! | From 15/16 | All of them are small, SYNs are ignored, and the longest-stalled connections are reset |
 //! | All | Incoming data is dropped |
 //!
 //! The advertised receive windows may add up to more than the budget. Memory is reserved when data
@@ -27,6 +27,11 @@ const STEP: usize = 16 << 10;
 const SLACK_MAX: usize = 2 * STEP;
 /// The leads of all receive windows add up to at most the budget divided by this.
 const LEAD_PARTS: usize = 16;
+/// A connection counts for the size of a share if it holds more than this. Smaller ones, such as idle
+/// ones, have nothing to give up.
+const HOLDER_MIN: usize = 2 * STEP;
+/// The room within its share that a connection needs for buffers that it can do without.
+const OPTIONAL_BYTES: usize = 128 << 10;
 
 /// The memory budget of one endpoint: its limit, and how much its connections have reserved.
 ///
@@ -43,6 +48,8 @@ pub struct Budget {
     limit: usize,
     held: AtomicUsize,
     leads: AtomicUsize,
+    /// The number of connections that hold more than [`HOLDER_MIN`].
+    holders: AtomicUsize,
 }
 
 impl Budget {
@@ -52,6 +59,7 @@ impl Budget {
             limit,
             held: AtomicUsize::new(0),
             leads: AtomicUsize::new(0),
+            holders: AtomicUsize::new(0),
         }
     }
 
@@ -65,9 +73,24 @@ impl Budget {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Returns whether 3/4 of the budget is in use. Windows and send buffers are then kept small.
+    /// Returns whether 3/4 of the budget is in use. Each connection is then kept to its share.
     pub fn is_tight(&self) -> bool {
         self.held() >= self.limit - self.limit / 4
+    }
+
+    /// Returns the most that one connection's window or send buffer should take.
+    ///
+    /// The shares add up to half of the budget, because those who hold more free it only as their
+    /// data is read. One is left for a new connection.
+    #[inline]
+    pub(crate) fn share(&self) -> usize {
+        if !self.is_tight() {
+            usize::MAX
+        } else if self.is_exhausted() {
+            0
+        } else {
+            self.limit / 2 / (self.holders.load(Ordering::Relaxed) + 1)
+        }
     }
 
     /// Returns whether 15/16 of the budget is in use. New connections are then ignored, and the
@@ -91,6 +114,15 @@ impl Budget {
 
     fn reserve(&self, bytes: usize) {
         self.held.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Records that a connection's reservation has changed.
+    fn count_holder(&self, before: usize, after: usize) {
+        match (before > HOLDER_MIN, after > HOLDER_MIN) {
+            (false, true) => _ = self.holders.fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = self.holders.fetch_sub(1, Ordering::Relaxed),
+            _ => {}
+        }
     }
 
     fn release(&self, bytes: usize) {
@@ -120,9 +152,20 @@ impl Account {
         }
     }
 
-    /// Returns whether the endpoint is under memory pressure, so that windows must stay small.
+    /// Returns whether the endpoint is under memory pressure.
     pub(crate) fn is_tight(&self) -> bool {
         self.budget.as_ref().is_some_and(|budget| budget.is_tight())
+    }
+
+    /// Returns [`Budget::share`].
+    #[inline]
+    pub(crate) fn share(&self) -> usize {
+        self.budget.as_ref().map_or(usize::MAX, |it| it.share())
+    }
+
+    /// Returns whether the share has room for optional buffers, such as those of error correction.
+    pub(crate) fn has_spare_share(&self) -> bool {
+        self.share().saturating_sub(self.held) >= OPTIONAL_BYTES
     }
 
     /// Returns whether at least half of the budget is free, which leaves a margin before memory
@@ -143,6 +186,7 @@ impl Account {
         let more = memory.next_multiple_of(STEP) - self.held;
         let admitted = budget.try_reserve(more);
         if admitted {
+            budget.count_holder(self.held, self.held + more);
             self.held += more;
         }
         admitted
@@ -209,6 +253,7 @@ impl Account {
         } else {
             budget.release(self.held - held);
         }
+        budget.count_holder(self.held, held);
         self.held = held;
     }
 }
@@ -310,6 +355,25 @@ mod tests {
         assert!(!account.admits(usize::MAX - STEP));
         account.trim(3 * STEP);
         assert!(budget.is_relieved());
+    }
+
+    #[test]
+    fn share_divides_half_of_the_budget_among_its_holders() {
+        let budget = Arc::new(Budget::new(1_024 * STEP));
+        let mut accounts = [(); 10].map(|()| Account::with(Arc::clone(&budget)));
+        assert!(accounts.iter_mut().all(|it| it.admits(HOLDER_MIN)));
+        assert!(accounts[..2].iter_mut().all(|it| it.admits(260 * STEP)));
+        assert_eq!(budget.share(), usize::MAX);
+        accounts[2].settle(260 * STEP);
+        assert_eq!(budget.share(), 128 * STEP);
+        assert!(accounts[9].has_spare_share() && !accounts[0].has_spare_share());
+        accounts[2].settle(440 * STEP);
+        assert_eq!(budget.share(), 0);
+        accounts[1].trim(0);
+        accounts[2].settle(520 * STEP);
+        assert_eq!(budget.share(), 512 * STEP / 3);
+        drop(accounts);
+        assert_eq!(budget.holders.load(Ordering::Relaxed), 0);
     }
 
     #[test]

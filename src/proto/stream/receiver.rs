@@ -30,8 +30,7 @@ use crate::time::Time;
 use crate::wire::Offset;
 
 pub(crate) use self::data::Refusal;
-pub(crate) use self::tuner::SMALL_WINDOW;
-pub(crate) use self::window::ReceiveConditions;
+pub(crate) use self::window::{ReceiveConditions, SMALL_WINDOW, first_window};
 
 /// Owns all state of the incoming stream.
 #[derive(Debug, Serialize, Deserialize)]

@@ -373,6 +373,18 @@ impl SendBuffer {
         self.lost.shrink();
     }
 
+    /// Returns the bytes that are allocated for copied data.
+    #[inline(always)]
+    pub(crate) fn allocated(&self) -> usize {
+        self.bytes.ring_capacity()
+    }
+
+    /// Frees the allocation beyond `bytes`, as far as it holds no data.
+    #[cold]
+    pub(crate) fn shrink_to(&mut self, bytes: usize) {
+        self.bytes.shrink_ring_to(bytes);
+    }
+
     /// Clamps `range` to `snd_una..snd_nxt`.
     fn in_flight_part(&self, range: Range<Offset>) -> Range<Offset> {
         range.start.max(self.snd_una)..range.end.min(self.snd_nxt)

@@ -24,6 +24,8 @@ pub(crate) use self::segments::{Next, SendGrant};
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Sender {
     buffer: SendBuffer,
+    /// The most bytes that may be written beyond the peer's window.
+    beyond_window: usize,
     half: SendHalf,
     credit: SendCredit,
     access: Access,
@@ -106,6 +108,7 @@ impl Sender {
     pub(crate) fn new(config: &Config) -> Self {
         Sender {
             buffer: SendBuffer::new(config.send_buffer()),
+            beyond_window: config.send_buffer(),
             half: SendHalf::Open,
             credit: SendCredit::new(Window::new(0)),
             access: Access::AfterHandshake,

@@ -266,6 +266,11 @@ impl Store {
         }
     }
 
+    /// Reduces the capacity of the ring to `bytes`, or to its length if that is more.
+    pub(super) fn shrink_ring_to(&mut self, bytes: usize) {
+        self.ring.shrink_to(bytes);
+    }
+
     /// Frees the ring buffer if it is empty and its capacity in bytes exceeds the `kept` argument.
     #[inline(always)]
     pub(super) fn shrink(&mut self, kept: usize) {

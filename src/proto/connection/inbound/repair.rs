@@ -19,7 +19,7 @@ impl Connection {
             Some(repair) => Incoming::Block(repair),
             None => Incoming::Sliding(SlidingRepair::parse(id, payload).ok_or(Rejected)?),
         };
-        let (range, has_memory) = (repair.range(), !self.account.is_tight());
+        let (range, has_memory) = (repair.range(), self.account.has_spare_share());
         self.receiver.keep_history(has_memory);
         self.arm_housekeeping(now);
         let stream = self.receiver.buffer();

@@ -7,7 +7,7 @@
 use crate::connection::{Budget, Connection, Phase};
 use crate::error::ResetCode;
 use crate::stream::budget::Account;
-use crate::stream::{SMALL_WINDOW, Truncation};
+use crate::stream::{Truncation, first_window};
 use crate::time::Time;
 use crate::wire::len_u64;
 
@@ -145,7 +145,7 @@ impl Connection {
     pub(crate) fn set_budget(&mut self, budget: Arc<Budget>) {
         self.account = Account::with(budget);
         if self.account.is_tight() && self.syn_sent().is_some() {
-            let window = self.config.receive_window().min(SMALL_WINDOW);
+            let window = first_window(self.config.receive_window(), self.account.share());
             self.receiver.set_first_window(window);
         }
     }

@@ -64,7 +64,7 @@ impl Connection {
             && self.recovery.cwnd_room() >= len_u64(self.header_len() + payload) + self.mss()
             && !self.recovery.is_path_full()
             && !self.reach.path().is_changing()
-            && !self.account.is_tight()
+            && self.account.has_spare_share()
     }
 
     pub(super) fn build_fin_copy(&mut self, now: Time, batch: &mut Batch) -> bool {

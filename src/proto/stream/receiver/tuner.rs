@@ -56,8 +56,6 @@ const SAMPLE_AGE_MAX: Nanos = Nanos::of(Duration::from_secs(1));
 /// A receiver without any RTT sample probes once this many packets' worth of data has arrived. That
 /// is less than an initial window, so the sample arrives with the sender's second flight.
 const FIRST_SAMPLE_PACKETS: u64 = 4;
-/// The receive window under memory pressure, in bytes. A few packets keep the stream moving.
-pub(crate) const SMALL_WINDOW: u32 = 16 << 10;
 
 /// Tunes the receive window of one connection, in rounds of about one RTT.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -107,8 +105,6 @@ pub(super) struct Round {
     pub mss: u64,
     /// The current receive window in bytes.
     pub window: u64,
-    /// The endpoint is short of memory.
-    pub is_tight: bool,
 }
 
 impl Round {
@@ -199,9 +195,6 @@ impl WindowTuner {
     /// Returns the receive window for the next RTT, given the predicted number of bytes that the
     /// application will read in it (`expected`).
     fn window(&self, round: &Round, expected: u64) -> u64 {
-        if round.is_tight {
-            return self.initial.min(SMALL_WINDOW.into());
-        }
         let window_max = self.window_max(round);
         if window_max == self.initial {
             return self.initial;

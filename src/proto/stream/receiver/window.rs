@@ -6,7 +6,7 @@ use crate::limits::REMAINDER_BYTES_MAX;
 use crate::stream::budget::Account;
 use crate::stream::{RecvCredit, RecvHalf};
 use crate::time::{Nanos, Time};
-use crate::wire::{Offset, Window};
+use crate::wire::{Offset, Window, len_u64};
 
 /// The window is this multiple of the stream range from the first gap to the highest byte received.
 const HELD_MULTIPLE: u64 = 2;
@@ -15,6 +15,17 @@ const HELD_MULTIPLE: u64 = 2;
 const READ_MULTIPLE: u64 = 8;
 /// A lead may reach this many initial windows after any read, because an early gap stops reading.
 const INITIAL_MULTIPLE: u64 = 4;
+/// The smallest window that memory pressure leaves, in bytes. A few packets keep the stream moving.
+pub(crate) const SMALL_WINDOW: u32 = 16 << 10;
+
+/// Returns the window to offer in a handshake, for a connection with this share of the memory. It has
+/// only two values, because a cookie tells only two apart.
+pub(crate) fn first_window(configured: u32, share: usize) -> u32 {
+    match u64::from(configured) <= len_u64(share) {
+        true => configured,
+        false => configured.min(SMALL_WINDOW),
+    }
+}
 
 /// What the size of the window depends on, apart from the stream.
 #[derive(Clone, Copy, Debug)]
@@ -117,7 +128,6 @@ impl Receiver {
     /// Resizes the window. Returns true if a PROBE should be sent to get an RTT sample.
     #[inline(always)]
     pub(crate) fn tune(&mut self, now: Time, path: ReceiveConditions, account: &Account) -> bool {
-        let is_tight = account.is_tight();
         let window = self.window() - self.lead.replace(0);
         self.lead.on_round(self.read_offset(), path.is_far);
         let tuned = self.tuner.on_round(Round {
@@ -130,13 +140,13 @@ impl Receiver {
             packets: path.packets,
             mss: path.mss,
             window,
-            is_tight,
         });
-        let window = match self.buffer.gaps() > 0 && path.is_far && !is_tight {
+        let window = match self.buffer.gaps() > 0 && path.is_far {
             true => tuned.window.max(self.window_for_gaps()),
             false => tuned.window,
         };
-        self.credit.set_window(window);
+        let share = len_u64(account.share()).max(SMALL_WINDOW.into());
+        self.credit.set_window(window.min(share));
         tuned.wants_sample && self.half.final_size().is_none()
     }
 

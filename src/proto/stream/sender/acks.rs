@@ -85,6 +85,7 @@ impl Sender {
         if has_window_advanced {
             self.window_probes = 0;
         }
+        self.fit_to_window();
         let received = fields.ack_offset.min(self.end());
         let read = Offset::new(received.get().saturating_sub(u64::from(fields.unread)));
         if read >= self.read_by_peer {

@@ -13,10 +13,12 @@ const LOCAL_SEND_MAX: usize = 1 << 20;
 /// margin larger than a short message. Without the margin, the buffer would empty and be
 /// reallocated after every quantum.
 const SCHEDULED_SEND_MAX: usize = (256 + 8) << 10;
-/// The send buffer size under memory pressure, in bytes.
+/// The smallest send buffer that memory pressure leaves, in bytes.
 const SMALL_SEND_BUFFER: usize = 64 << 10;
 /// The send buffer while both sides write and neither reads. It is Linux's largest (`tcp_wmem`).
 const BLOCKED_SEND_MAX: usize = 4 << 20;
+/// The most unused memory that a buffer keeps while the peer's window is closed.
+const UNUSED_MAX: usize = 1 << 20;
 
 /// What the buffer must hold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +31,7 @@ enum Demand {
 }
 
 impl Sender {
-    /// Sets the capacity by the first rule that applies. Nothing else changes it.
+    /// Sets the capacity, and its part beyond the peer's window. Nothing else changes them.
     #[inline(always)]
     fn resize(&mut self, demand: Demand, account: &Account, path: SendConditions) {
         let (min, max) = (path.capacity_min, path.capacity_max);
@@ -37,13 +39,35 @@ impl Sender {
         let is_scheduled = self.is_crowded || (self.is_peer_short && min < max);
         let capacity = match demand {
             Demand::Idle => min,
-            _ if account.is_tight() => min.min(SMALL_SEND_BUFFER),
             Demand::Stalemate => grown_to(BLOCKED_SEND_MAX),
             Demand::Flight if is_scheduled => min.min(SCHEDULED_SEND_MAX),
             Demand::Flight if path.is_local => grown_to(self.needed_for(path).min(LOCAL_SEND_MAX)),
             Demand::Flight => grown_to(self.needed_for(path)),
         };
+        let within_share = || capacity.min(account.share().max(SMALL_SEND_BUFFER));
+        let (capacity, beyond_window) = match demand {
+            Demand::Idle => (capacity, min),
+            // Data beyond the window cannot be sent yet, so a transfer is as fast without it.
+            _ if account.is_tight() => (within_share(), min.min(SMALL_SEND_BUFFER)),
+            Demand::Stalemate => (capacity, min.max(BLOCKED_SEND_MAX)),
+            Demand::Flight => (capacity, min.max(self.beyond_window)),
+        };
         self.buffer.set_capacity(capacity);
+        self.beyond_window = beyond_window;
+    }
+
+    /// Frees the memory that the peer's window no longer lets the buffer use, because its reader has
+    /// stopped or is slow. The margin keeps a varying window from causing a copy each time.
+    #[inline(always)]
+    pub(super) fn fit_to_window(&mut self) {
+        if self.buffer.allocated() > self.beyond_window {
+            let window = self.limit().len_since(self.snd_una());
+            let usable = window.saturating_add(self.beyond_window);
+            let margin = window.saturating_add(self.beyond_window.min(UNUSED_MAX));
+            if self.buffer.allocated() > usable.saturating_add(margin) {
+                self.buffer.shrink_to(usable);
+            }
+        }
     }
 
     /// Resizes the buffer after the congestion window or the free memory may have changed.

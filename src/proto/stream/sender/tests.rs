@@ -61,6 +61,7 @@ struct Model {
     sender: Sender,
     account: Account,
     others: Account,
+    budget: Arc<Budget>,
     written: usize,
     is_asleep: bool,
     offered: Offset,
@@ -77,7 +78,8 @@ impl Model {
         Model {
             sender,
             account: Account::with(budget.clone()),
-            others: Account::with(budget),
+            others: Account::with(budget.clone()),
+            budget,
             written: 0,
             is_asleep: false,
             offered: Offset::ZERO,
@@ -183,6 +185,7 @@ fn capacity_follows_the_first_rule_that_applies() {
         mut sender,
         account,
         mut others,
+        budget,
         ..
     } = Model::new(far.capacity_min);
     let mut kib_after = |change: &dyn Fn(&mut Sender)| {
@@ -202,6 +205,16 @@ fn capacity_follows_the_first_rule_that_applies() {
     );
     assert_eq!(kib_after(&Sender::wait_for_room), 264);
     assert_eq!(kib_after(&|it| _ = it.on_stalemate(&account, far)), 4_096);
+    others.trim(BUDGET / 4 * 3);
+    let mut third = Account::with(budget);
+    third.trim(BUDGET / 8);
+    assert_eq!(kib_after(&|it| it.tune(&account, far)), 264);
+    let farther = SendConditions {
+        cwnd: 4 << 20,
+        ..far
+    };
+    let share = kib_after(&|it| _ = it.set_crowded(false, &account, farther));
+    assert_eq!(share, 8_192 / 3);
     others.trim(BUDGET);
     assert_eq!(kib_after(&|it| it.tune(&account, far)), 64);
     assert_eq!(kib_after(&|it| _ = it.on_stalemate(&account, far)), 64);

@@ -3,9 +3,13 @@
 //! On a slow link, a full send buffer would take many seconds to drain, while the program already
 //! waits for a response. The limit follows the path's rate, so it has no effect on a fast one. Data
 //! in flight does not count, because loss recovery needs that part of the buffer.
+//!
+//! A buffer that has grown for a long path also takes only a little beyond the peer's window.
+//! Otherwise each reader that pauses would leave a full buffer behind.
 
 use super::{SendConditions, Sender};
 use crate::config::DEFAULT_SEND_BUFFER;
+use crate::wire::len_u64;
 
 /// The smallest limit, so that a message of usual size takes one write.
 const UNSENT_MIN: u64 = 64 << 10;
@@ -18,7 +22,7 @@ impl Sender {
     #[inline]
     pub(super) fn unsent_room(&self, len: usize, path: impl Fn() -> SendConditions) -> usize {
         let unsent = self.unsent();
-        if unsent.saturating_add(crate::wire::len_u64(len)) <= UNSENT_MIN {
+        if unsent.saturating_add(len_u64(len)) <= UNSENT_MIN {
             return len;
         }
         let room = self.unsent_max(path()).saturating_sub(unsent);
@@ -31,10 +35,22 @@ impl Sender {
     }
 
     fn unsent_max(&self, path: SendConditions) -> u64 {
+        self.max_for_window().min(self.max_for_rate(path))
+    }
+
+    fn max_for_window(&self) -> u64 {
+        if self.buffer.capacity() <= self.beyond_window {
+            return u64::MAX;
+        }
+        let open = self.limit().since(self.snd_nxt());
+        open.saturating_add(len_u64(self.beyond_window))
+    }
+
+    fn max_for_rate(&self, path: SendConditions) -> u64 {
         let sent = self.snd_nxt();
         let is_default =
             path.capacity_min == DEFAULT_SEND_BUFFER && path.capacity_max > DEFAULT_SEND_BUFFER;
-        // While the peer's window is closed, the whole buffer is available, because two programs may
+        // While the peer's window is closed, the rate does not matter, because two programs may
         // both write before they read.
         let is_closed = self.snd_una() == sent && self.limit().get() < sent.get() + path.mss;
         let rate = path.pacing_rate;

@@ -3,11 +3,9 @@ use std::time::Duration;
 use aqueduct_testkit::tier;
 use proptest::prelude::*;
 
-use super::{
-    EXTRA_PACKETS, LARGE_ROUNDS, LOCAL_WINDOW_MAX, ROUNDS, Round, SMALL_WINDOW, WindowTuner,
-};
+use super::{EXTRA_PACKETS, LARGE_ROUNDS, LOCAL_WINDOW_MAX, ROUNDS, Round, WindowTuner};
 use crate::config::Config;
-use crate::stream::RecvCredit;
+use crate::stream::{RecvCredit, SMALL_WINDOW};
 use crate::time::{Nanos, Time};
 use crate::wire::Offset;
 
@@ -39,7 +37,6 @@ impl Reader {
                 packets: 0,
                 mss: MSS,
                 window: u64::from(config.receive_window()),
-                is_tight: false,
             },
             packet: MSS,
         }
@@ -206,12 +203,10 @@ fn loopback_window_is_tuned_at_most_once_per_millisecond() {
 }
 
 #[test]
-fn memory_pressure_shrinks_window_temporarily() {
+fn window_returns_to_its_initial_size_after_memory_pressure() {
     let mut reader = Reader::new(&Config::default());
     reader.round(RTT, 1 << 20);
-    reader.round.is_tight = true;
-    assert_eq!(reader.round(RTT, 1 << 20), u64::from(SMALL_WINDOW));
-    reader.round.is_tight = false;
+    reader.round.window = SMALL_WINDOW.into();
     assert_eq!(reader.round(RTT, 0), INITIAL);
 }
 
@@ -249,7 +244,6 @@ fn unknown_rtt_prevents_growth_and_requests_a_sample() {
         packets: 1_000,
         mss: MSS,
         window: INITIAL,
-        is_tight: false,
     });
     assert_eq!((tuned.window, tuned.wants_sample), (INITIAL, true));
 }
@@ -313,9 +307,8 @@ proptest! {
                             packets: received.get() / MSS,
                             mss: MSS,
                             window: credit.window(),
-                            is_tight,
                         });
-                        credit.set_window(tuned.window);
+                        credit.set_window(if is_tight { SMALL_WINDOW.into() } else { tuned.window });
                     }
                 }
                 Op::Idle => credit.set_window(tuner.initial()),
