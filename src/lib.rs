@@ -144,16 +144,13 @@ pub use aqueduct_net::{
 pub use aqueduct_proto::trace;
 #[doc(inline)]
 pub use aqueduct_proto::{
-    BusyPoll, CloseReason, Config, Congestion, EndpointConfig, Info, Keepalive, TcpMode, TcpState,
-    Transport,
+    BusyPoll, CloseReason, Config, Congestion, EcnState, EndpointConfig, Info, Keepalive, TcpMode,
+    TcpState, Transport,
 };
 #[doc(inline)]
 pub use aqueduct_proto::{
     config, congestion, connection, crypto, endpoint, error, limits, time, wire,
 };
-// These modules are public only for benchmarks and fuzzers. Custom drivers do not need them.
-#[doc(hidden)]
-pub use aqueduct_proto::{fec, range_set, recovery, stream};
 #[cfg(feature = "raft")]
 #[doc(inline)]
 pub use aqueduct_raft as raft;

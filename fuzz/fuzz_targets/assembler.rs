@@ -4,7 +4,7 @@
 #![no_main]
 
 use aqueduct::limits::{CHUNK_BYTES, GAPS_MAX};
-use aqueduct::stream::{Assembler, AssemblerError, Inserted};
+use aqueduct_proto::internal::{Assembler, AssemblerError, Inserted};
 use aqueduct::wire::Offset;
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;

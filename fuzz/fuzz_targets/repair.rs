@@ -3,9 +3,9 @@
 
 #![no_main]
 
-use aqueduct::fec::{Decoder, Encoder, Repair};
+use aqueduct_proto::internal::{Decoder, Encoder, Repair};
 use aqueduct::sim::content;
-use aqueduct::stream::Assembler;
+use aqueduct_proto::internal::Assembler;
 use aqueduct::wire::Offset;
 
 /// The fuzzer's input: the start and length of a forward error correction block, the packet size,

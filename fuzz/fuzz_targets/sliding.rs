@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use aqueduct::stream::Assembler;
+use aqueduct_proto::internal::Assembler;
 use aqueduct::wire::Offset;
 use aqueduct_proto::internal::{SlidingDecoder, SlidingRepair};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};

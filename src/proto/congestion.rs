@@ -227,12 +227,6 @@ pub trait Controller: fmt::Debug + Send {
     /// Returns whether the controller responds to [`Cause::Mark`] as it does to loss. Packets are
     /// sent as ECN-capable only if it does (RFC 3168 s5).
     fn responds_to_ecn(&self) -> bool {
-        #[expect(deprecated, reason = "a controller may implement only the old name")]
-        self.answers_marks()
-    }
-    /// The former name of [`Controller::responds_to_ecn`].
-    #[deprecated(note = "implement `responds_to_ecn` instead")]
-    fn answers_marks(&self) -> bool {
         false
     }
     /// Returns a human-readable state, such as "slow start" or "congestion avoidance".

@@ -33,8 +33,8 @@ mod packed;
 mod path_metrics;
 mod reachability;
 mod receive_limit;
-mod released;
 mod secure;
+mod single_socket;
 mod stats;
 mod trace;
 
@@ -78,6 +78,7 @@ pub use crate::reach::{
     Absence, Carrier, Carriers, LinkAction, LinkError, LinkId, LinkState, PathClass, PeerId, Trial,
     TrialError,
 };
+pub use crate::recovery::EcnState;
 pub use crate::stream::budget::Budget;
 pub use application::{ReadError, WriteError};
 #[doc(hidden)]
@@ -89,12 +90,9 @@ pub use event::Readiness;
 pub use event::{Event, Farewell, LastAck};
 pub use memory::stall::Eviction;
 pub use packed::Packed;
-#[doc(hidden)]
-pub use path_metrics::PathMetrics;
+pub(crate) use path_metrics::PathMetrics;
 #[doc(hidden)]
 pub use receive_limit::Inflow;
-#[expect(deprecated, reason = "the deprecated API stays exported")]
-pub use released::Crowd;
 pub(crate) use secure::{FragmentSet, HELLO_BYTES_MAX};
 pub use stats::info::Info;
 #[doc(hidden)]
@@ -400,17 +398,15 @@ impl Connection {
     }
 
     /// Takes the pending events that have no data, all at once.
-    #[doc(hidden)]
     #[inline]
-    pub fn take_readiness(&mut self) -> Readiness {
+    pub(crate) fn take_readiness(&mut self) -> Readiness {
         self.pending.take_readiness()
     }
 
     /// Returns false if there is no other event, and nothing to do for [`Connection::take_absence`],
     /// [`Connection::take_path_metrics`] and [`Connection::write_trace`].
-    #[doc(hidden)]
     #[inline]
-    pub fn has_news(&self) -> bool {
+    pub(crate) fn has_news(&self) -> bool {
         self.pending.has_rare_event()
             || self.reach.has_absence()
             || self.recovery.has_unshared_loss()

@@ -346,8 +346,7 @@ impl Endpoint {
     }
 
     /// Like [`Endpoint::handle_datagram`], for a packet that may have arrived over TCP.
-    #[doc(hidden)]
-    pub fn handle_packet_over<'d>(
+    pub(crate) fn handle_packet_over<'d>(
         &mut self,
         transport: Transport,
         now: Time,

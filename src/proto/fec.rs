@@ -1,4 +1,4 @@
-//! Protocol internals: forward error correction of stream data (`docs/spec/WIRE.md`, "Repair
+//! Forward error correction of stream data (`docs/spec/WIRE.md`, "Repair
 //! packets").
 //!
 //! A *block* is a range of the stream. A block that fits in one packet is protected by sending

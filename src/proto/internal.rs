@@ -1,4 +1,4 @@
-//! What only aqueduct's own drivers use. It may change in any release.
+//! What only aqueduct's own drivers and fuzzers use. It may change in any release.
 
 mod host;
 
@@ -11,3 +11,6 @@ pub use crate::endpoint::handshakes::{Handshakes, SignedFlight};
 pub use crate::endpoint::peers::{Origin, Peers, Report, Sighting};
 pub use crate::endpoint::table::local_cid;
 pub use crate::fec::sliding::{SlidingDecoder, SlidingRepair};
+pub use crate::fec::{Block, Decoder, Encoder, Repair};
+pub use crate::recovery::{PacerLock, PeerPacer};
+pub use crate::stream::{Assembler, AssemblerError, Inserted};

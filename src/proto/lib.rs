@@ -20,16 +20,15 @@ pub mod crypto;
 mod drive;
 pub mod endpoint;
 pub mod error;
-#[doc(hidden)]
-pub mod fec;
+mod fec;
 #[doc(hidden)]
 pub mod internal;
 pub mod limits;
 mod random;
-pub mod range_set;
+mod range_set;
 mod reach;
-pub mod recovery;
-pub mod stream;
+mod recovery;
+mod stream;
 pub mod time;
 mod timers;
 // Drivers hold a `Tracer` with or without the feature.
@@ -39,6 +38,6 @@ pub mod wire;
 
 pub use config::{BusyPoll, Config, EndpointConfig, Keepalive, TcpMode};
 pub use congestion::Congestion;
-pub use connection::{Info, TcpState};
+pub use connection::{EcnState, Info, TcpState};
 pub use error::CloseReason;
 pub use wire::Transport;

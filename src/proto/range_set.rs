@@ -1,4 +1,4 @@
-//! Protocol internals: a sorted set of disjoint `u64` ranges.
+//! A sorted set of disjoint `u64` ranges.
 //!
 //! Changes at the upper end take constant time. Other changes need a binary search and shift at
 //! most half of the ranges. The set has no size limit, so check [`RangeSet::len`] and
@@ -11,32 +11,20 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 /// A sorted set of numbers held as disjoint ranges.
-///
-/// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::range_set::RangeSet;
-///
-/// let mut set = RangeSet::new();
-/// assert!(set.insert(0..10));
-/// assert!(set.insert(20..30));
-/// assert!(!set.insert(22..25), "nothing of it was new");
-/// assert!(set.insert(10..20), "closes the gap");
-/// assert_eq!(set.iter().collect::<Vec<_>>(), [0..30]);
-/// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RangeSet {
+pub(crate) struct RangeSet {
     ranges: VecDeque<Range<u64>>,
 }
 
 impl RangeSet {
     /// Creates an empty set without allocating.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
     /// Adds a range. Returns true if any of its numbers was new.
     #[inline]
-    pub fn insert(&mut self, range: Range<u64>) -> bool {
+    pub(crate) fn insert(&mut self, range: Range<u64>) -> bool {
         if range.is_empty() {
             return false;
         }
@@ -80,7 +68,7 @@ impl RangeSet {
     }
 
     /// Removes a range. Returns true if any of its numbers was in the set.
-    pub fn remove(&mut self, range: Range<u64>) -> bool {
+    pub(crate) fn remove(&mut self, range: Range<u64>) -> bool {
         if self.ranges.is_empty() {
             return false;
         }
@@ -111,7 +99,7 @@ impl RangeSet {
 
     /// Removes all numbers below `limit`.
     #[inline]
-    pub fn remove_below(&mut self, limit: u64) {
+    pub(crate) fn remove_below(&mut self, limit: u64) {
         while let Some(first) = self.ranges.front_mut() {
             if first.end > limit {
                 first.start = first.start.max(limit);
@@ -122,14 +110,14 @@ impl RangeSet {
     }
 
     /// Returns whether `number` is in the set.
-    pub fn contains(&self, number: u64) -> bool {
+    pub(crate) fn contains(&self, number: u64) -> bool {
         let at = self.ranges.partition_point(|held| held.end <= number);
         self.ranges.get(at).is_some_and(|held| held.start <= number)
     }
 
     /// Returns whether `range` overlaps or adjoins a range in the set, so that inserting it would
     /// not increase [`RangeSet::len`].
-    pub fn touches(&self, range: &Range<u64>) -> bool {
+    pub(crate) fn touches(&self, range: &Range<u64>) -> bool {
         let at = self.ranges.partition_point(|held| held.end < range.start);
         self.ranges
             .get(at)
@@ -137,7 +125,7 @@ impl RangeSet {
     }
 
     /// Returns the parts of `range` that are not in the set, in ascending order.
-    pub fn missing(&self, range: Range<u64>) -> impl Iterator<Item = Range<u64>> + '_ {
+    pub(crate) fn missing(&self, range: Range<u64>) -> impl Iterator<Item = Range<u64>> + '_ {
         let end = range.end;
         let from = self.ranges.partition_point(|held| held.end <= range.start);
         let mut at = range.start;
@@ -154,23 +142,23 @@ impl RangeSet {
     }
 
     /// Returns the lowest range.
-    pub fn first(&self) -> Option<Range<u64>> {
+    pub(crate) fn first(&self) -> Option<Range<u64>> {
         self.ranges.front().cloned()
     }
 
     /// Returns the highest range.
-    pub fn last(&self) -> Option<Range<u64>> {
+    pub(crate) fn last(&self) -> Option<Range<u64>> {
         self.ranges.back().cloned()
     }
 
     /// Removes and returns the lowest range.
-    pub fn pop_first(&mut self) -> Option<Range<u64>> {
+    pub(crate) fn pop_first(&mut self) -> Option<Range<u64>> {
         self.ranges.pop_front()
     }
 
     /// Removes and returns up to `max` numbers from the start of the lowest range. Returns `None`
     /// if the set is empty or `max` is 0.
-    pub fn take_first(&mut self, max: u64) -> Option<Range<u64>> {
+    pub(crate) fn take_first(&mut self, max: u64) -> Option<Range<u64>> {
         if max == 0 {
             return None;
         }
@@ -185,23 +173,18 @@ impl RangeSet {
     }
 
     /// Returns the number of ranges.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.ranges.len()
     }
 
     /// Returns whether the set is empty.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
     /// Iterates over the ranges in ascending order.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Range<u64>> + Clone + '_ {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = Range<u64>> + Clone + '_ {
         self.ranges.iter().cloned()
-    }
-
-    /// Returns how many numbers are in the set, in time linear in the number of ranges.
-    pub fn covered(&self) -> u64 {
-        self.ranges.iter().map(|held| held.end - held.start).sum()
     }
 
     /// Asserts that the ranges are nonempty, sorted and not adjacent.
@@ -220,14 +203,14 @@ impl RangeSet {
 
     /// Returns the allocated memory in bytes.
     #[inline]
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         // The size of an allocation cannot overflow.
         self.ranges.capacity().wrapping_mul(size_of::<Range<u64>>())
     }
 
     /// Frees the allocation if the set is empty.
     #[inline]
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         if self.ranges.capacity() > 0 && self.ranges.is_empty() {
             self.ranges = VecDeque::new();
         }

@@ -1,4 +1,4 @@
-//! Protocol internals: loss detection, RTT estimation and pacing (RFC 9002).
+//! Loss detection, RTT estimation and pacing (RFC 9002).
 //!
 //! This module tracks packets and their sizes, not stream contents. `docs/ARCHITECTURE.md`
 //! describes step by step how a lost packet is handled.
@@ -54,51 +54,21 @@ use skip::Skips;
 use unsend::PendingBatch;
 use window_usage::WindowUsage;
 
-pub use ecn::{EcnReport, EcnState, EcnValidation};
-#[doc(hidden)]
+pub use ecn::EcnState;
+pub(crate) use ecn::EcnValidation;
 pub use overload::{PacerLock, PeerPacer};
-pub use pacer::Pacer;
-pub use rtt::{GRANULARITY, INITIAL_RTT, RttEstimator};
-pub use sent_packets::{Oldest, Resolved, SentPackets, Snapshot};
-pub use types::{
-    AckOfUnsent, Admission, Contents, Limit, Outcome, RecoverySnapshot, SendClass, SentPacket,
-};
+pub(crate) use pacer::Pacer;
+pub(crate) use rtt::{INITIAL_RTT, RttEstimator};
+pub(crate) use sent_packets::{SentPackets, Snapshot};
+pub(crate) use types::{Admission, Contents, Limit, Outcome, RecoverySnapshot, SentPacket};
 
 /// The congestion window is stale after an idle period that is longer than both this duration and
 /// the probe timeout (PTO).
 const IDLE_MIN: Nanos = Nanos::of(Duration::from_secs(1));
 
 /// Loss recovery, congestion control and pacing of one connection.
-///
-/// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::congestion::{Congestion, Setup};
-/// use aqueduct::recovery::{Admission, Contents, Outcome, Recovery, SendClass, SentPacket};
-/// use aqueduct::time::Time;
-/// use aqueduct::wire::{Offset, PacketNumber};
-/// use std::time::Duration;
-///
-/// let mut recovery = Recovery::new(PacketNumber::new(1), Congestion::NewReno, Setup::new(1_200));
-/// let number = recovery.next_number();
-/// assert_eq!(
-///     recovery.admission(Time::ZERO, 1_200, SendClass::Data { waiting: 1_000 }),
-///     Admission::Send
-/// );
-/// let data = Offset::new(0)..Offset::new(1_000);
-/// let contents = Contents { data: data.clone(), ..Contents::default() };
-/// let packet = SentPacket { number, size: 1_200, imm: false, contents };
-/// recovery.on_sent(Time::ZERO, packet, true);
-///
-/// let mut outcome = Outcome::default();
-/// let now = Time::from_millis(30);
-/// recovery.on_ack(now, [number..=number].into_iter(), Duration::ZERO, None, &mut outcome)?;
-/// assert_eq!(outcome.acked[0].data, data);
-/// assert_eq!(recovery.rtt().srtt(), Some(Duration::from_millis(30)));
-/// assert_eq!(recovery.deadline(), None);
-/// # Ok::<(), aqueduct::recovery::AckOfUnsent>(())
-/// ```
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Recovery {
+pub(crate) struct Recovery {
     sent: SentPackets,
     rtt: RttEstimator,
     probe_timer: ProbeTimer,
@@ -174,7 +144,7 @@ struct Counts {
 
 impl Recovery {
     /// Creates the recovery state for a connection whose first packet number is `first`.
-    pub fn new(first: PacketNumber, choice: Congestion, setup: Setup) -> Self {
+    pub(crate) fn new(first: PacketNumber, choice: Congestion, setup: Setup) -> Self {
         let mtu = setup.mtu;
         let controller = Algorithm::new(&choice, setup);
         let window = congestion_response::packets(controller.cwnd(), mtu);
@@ -218,24 +188,24 @@ impl Recovery {
     }
 
     /// Returns the number that the next numbered packet must use.
-    pub fn next_number(&self) -> PacketNumber {
+    pub(crate) fn next_number(&self) -> PacketNumber {
         self.sent.next_number()
     }
 
     /// Returns the oldest packet number that is in flight or still remembered as lost. If there is
     /// no such packet, returns `next_number()`.
-    pub fn oldest_tracked(&self) -> PacketNumber {
+    pub(crate) fn oldest_tracked(&self) -> PacketNumber {
         self.sent.oldest_tracked()
     }
 
     /// Records the RTT that the handshake measured.
-    pub fn on_handshake_rtt(&mut self, rtt: Duration) {
+    pub(crate) fn on_handshake_rtt(&mut self, rtt: Duration) {
         self.sample_rtt(Nanos::of(rtt), Nanos::ZERO);
         self.update_pacing(Time::ZERO);
     }
 
     /// Sets the peer's maximum ACK delay, which is capped at about 4 s.
-    pub fn set_max_ack_delay(&mut self, delay: Duration) {
+    pub(crate) fn set_max_ack_delay(&mut self, delay: Duration) {
         self.max_ack_delay_nanos = u32::try_from(delay.as_nanos()).unwrap_or(u32::MAX);
     }
 
@@ -274,7 +244,7 @@ impl Recovery {
 
     /// Enables ECN. Call this once the peer is known to report ECN counts. Packets are marked as
     /// ECN-capable only once a congestion controller that responds to CE marks is in use.
-    pub fn start_ecn(&mut self) {
+    pub(crate) fn start_ecn(&mut self) {
         self.is_counting_marks = true;
         self.begin_marking();
     }
@@ -289,7 +259,7 @@ impl Recovery {
     }
 
     /// Returns the ECN codepoint for the next packet.
-    pub fn mark(&self) -> Option<Ecn> {
+    pub(crate) fn mark(&self) -> Option<Ecn> {
         self.ecn.may_mark().then_some(Ecn::Ect0)
     }
 
@@ -297,7 +267,7 @@ impl Recovery {
     ///
     /// The congestion window keeps its size in bytes, but grows to two datagrams if it is smaller.
     /// If no packet has been sent yet, congestion control starts over.
-    pub fn set_mtu(&mut self, mtu: u16) {
+    pub(crate) fn set_mtu(&mut self, mtu: u16) {
         self.commit_batch();
         if self.counts.sent == 0 {
             self.restart_congestion(mtu);
@@ -314,7 +284,7 @@ impl Recovery {
     /// # Panics
     /// If the packet's number is not `next_number()`.
     #[inline(always)]
-    pub fn on_sent(&mut self, now: Time, packet: SentPacket, last: bool) {
+    pub(crate) fn on_sent(&mut self, now: Time, packet: SentPacket, last: bool) {
         self.checkpoint_batch();
         let idle = self.end_idle(now);
         let (size, inflight) = (u64::from(packet.size), self.bytes_in_flight);
@@ -358,7 +328,7 @@ impl Recovery {
     /// Records that the connection has sent all that it currently may, and that the socket has
     /// accepted those packets. `limit` is what prevents sending more.
     #[inline(always)]
-    pub fn on_drained(&mut self, now: Time, limit: Limit) {
+    pub(crate) fn on_drained(&mut self, now: Time, limit: Limit) {
         let begins_gap = self.delivery.may_begin_gap(limit);
         let open_at = begins_gap.then(|| self.open_at(now)).flatten();
         self.delivery.on_drained(limit, open_at);
@@ -376,14 +346,14 @@ impl Recovery {
     }
 
     /// Returns the number of probe timeouts since a packet was last acknowledged.
-    pub fn pto_count(&self) -> u32 {
+    pub(crate) fn pto_count(&self) -> u32 {
         self.probe_timer.count()
     }
 
     /// Returns whether loss recovery is in progress. That is the case while a probe is
     /// unacknowledged. It is also the case after a window reduction, until the peer acknowledges a
     /// packet that was sent after the reduction.
-    pub fn is_repairing(&self) -> bool {
+    pub(crate) fn is_repairing(&self) -> bool {
         let repaired = self.largest_acked >= Some(self.period.first_after_reduction());
         self.probe_timer.count() > 0 || (self.largest_acked.is_some() && !repaired)
     }
@@ -394,7 +364,7 @@ impl Recovery {
     }
 
     /// Returns whether the packet was sent, is unacknowledged, and is still being tracked.
-    pub fn is_outstanding(&self, number: PacketNumber) -> bool {
+    pub(crate) fn is_outstanding(&self, number: PacketNumber) -> bool {
         self.sent.is_outstanding(number)
     }
 
@@ -414,13 +384,13 @@ impl Recovery {
     }
 
     /// Returns when the oldest packet in flight was sent.
-    pub fn oldest_in_flight(&self) -> Option<Time> {
+    pub(crate) fn oldest_in_flight(&self) -> Option<Time> {
         self.sent.oldest_in_flight().map(|packet| packet.sent_at)
     }
 
     /// Returns the probe timeout without backoff: `srtt + max(4 * rttvar, G) + max_ack_delay`,
     /// where `G` is the timer granularity.
-    pub fn pto(&self) -> Duration {
+    pub(crate) fn pto(&self) -> Duration {
         self.pto_nanos().duration()
     }
 
@@ -429,14 +399,14 @@ impl Recovery {
     }
 
     /// Forgets all packets in flight, after the connection was reset.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.commit_batch();
         self.sent.clear();
         self.bytes_in_flight = 0;
     }
 
     /// Returns the current statistics.
-    pub fn snapshot(&self) -> RecoverySnapshot {
+    pub(crate) fn snapshot(&self) -> RecoverySnapshot {
         RecoverySnapshot {
             srtt: self.rtt.srtt(),
             rttvar: self.rtt.rttvar(),
@@ -507,40 +477,40 @@ impl Recovery {
     }
 
     /// Returns the RTT estimator.
-    pub fn rtt(&self) -> &RttEstimator {
+    pub(crate) fn rtt(&self) -> &RttEstimator {
         &self.rtt
     }
 
     /// Returns how many numbered packets have been sent.
-    pub fn packets_sent(&self) -> u64 {
+    pub(crate) fn packets_sent(&self) -> u64 {
         self.counts.sent
     }
 
     /// Returns the bytes in flight on the current path.
-    pub fn bytes_in_flight(&self) -> u64 {
+    pub(crate) fn bytes_in_flight(&self) -> u64 {
         self.bytes_in_flight
     }
 
     /// Returns how many full datagrams the congestion window holds.
-    pub fn window_packets(&self) -> u64 {
+    pub(crate) fn window_packets(&self) -> u64 {
         congestion_response::packets(self.controller.cwnd(), self.mtu)
     }
 
     /// Returns the congestion window in bytes.
     #[inline(always)]
-    pub fn cwnd(&self) -> u64 {
+    pub(crate) fn cwnd(&self) -> u64 {
         self.controller.cwnd()
     }
 
     /// Returns the pacing rate in bytes per second, or 0 if pacing is off.
-    pub fn pacing_rate(&self) -> u64 {
+    pub(crate) fn pacing_rate(&self) -> u64 {
         self.pacer.rate()
     }
 
     /// Returns the unused bytes of the congestion window. During proportional rate reduction (PRR),
     /// returns the bytes that PRR allows instead.
     #[inline]
-    pub fn cwnd_room(&self) -> u64 {
+    pub(crate) fn cwnd_room(&self) -> u64 {
         match &self.reduction {
             Some(reduction) => reduction.allowance(),
             None => self.controller.cwnd().saturating_sub(self.bytes_in_flight),
@@ -549,7 +519,7 @@ impl Recovery {
 
     /// Returns how many bytes may be sent before the next ACK arrives. On a path without pacing,
     /// this limit keeps a large window from being sent in one burst.
-    pub fn burst_room(&self) -> u64 {
+    pub(crate) fn burst_room(&self) -> u64 {
         self.cwnd_room().min(self.pacer.burst_room())
     }
 

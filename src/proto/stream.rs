@@ -1,4 +1,4 @@
-//! Protocol internals: buffering, reassembly and flow control.
+//! Buffering, reassembly and flow control.
 //!
 //! [`SendBuffer`] and [`Assembler`] hold the data, and [`SendCredit`] and [`RecvCredit`] track the
 //! windows. They work on byte ranges, and know nothing of packets, time or FIN.
@@ -19,10 +19,10 @@ mod store;
 mod wake;
 
 pub use assembler::{Assembler, AssemblerError, Inserted};
-pub use credit::{RecvCredit, SendCredit};
+pub(crate) use credit::{RecvCredit, SendCredit};
 pub(crate) use half::{RecvHalf, SendHalf};
 pub(crate) use receiver::{NoData, ReceiveConditions, Receiver, Refusal, Truncation};
 pub(crate) use receiver::{SMALL_WINDOW, first_window};
-pub use send_buffer::SendBuffer;
-pub(crate) use sender::{Next, SendConditions, SendGrant, Sender, Source, Unwritten};
+pub(crate) use send_buffer::SendBuffer;
+pub(crate) use sender::{Next, SendConditions, Sender, Source, Unwritten};
 pub(crate) use wake::Wake;

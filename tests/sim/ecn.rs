@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use aqueduct::EcnState;
 use aqueduct::Info;
 use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
-use aqueduct::recovery::EcnState;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Bottleneck, ConnectionKey, EcnFault, Fate, Link, Loss, Reorder, seeds};
 use aqueduct::wire::{Ecn, Kind};

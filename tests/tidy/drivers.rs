@@ -11,14 +11,15 @@ const STEPS: &str = "begin_train end_train find_sealed handle_datagram handle_op
 
 #[test]
 fn drivers_call_no_single_step_of_flushing_or_receiving() {
-    let released =
-        String::from_iter(implementation("src/proto/connection/released.rs").map(|it| it.text));
-    let released = released
+    let custom = String::from_iter(
+        implementation("src/proto/connection/single_socket.rs").map(|it| it.text),
+    );
+    let custom = custom
         .split("pub fn ")
         .skip(1)
         .filter_map(|it| it.split('(').next());
     let calls = Vec::from_iter(
-        released
+        custom
             .chain(STEPS.split_whitespace())
             .flat_map(|it| [format!(".{it}"), format!("Connection::{it}")]),
     );

@@ -305,11 +305,6 @@ impl Source for Stream {
     }
 }
 
-// The fields clean up by themselves. This implementation is part of the released API.
-impl Drop for Stream {
-    fn drop(&mut self) {}
-}
-
 impl fmt::Debug for Stream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.inner.fmt(f)

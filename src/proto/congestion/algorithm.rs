@@ -168,10 +168,6 @@ impl Controller for Algorithm {
         each!(self, controller => controller.responds_to_ecn())
     }
 
-    fn answers_marks(&self) -> bool {
-        self.responds_to_ecn()
-    }
-
     fn state(&self) -> &'static str {
         each!(self, controller => controller.state())
     }

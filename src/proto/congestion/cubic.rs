@@ -250,12 +250,6 @@ impl Controller for Cubic {
         true
     }
 
-    // A controller that wraps this one may forward only this deprecated method, so it must agree
-    // with `responds_to_ecn`.
-    fn answers_marks(&self) -> bool {
-        self.responds_to_ecn()
-    }
-
     fn on_ack(&mut self, sample: &AckSample) {
         if sample.rtt.is_some() {
             self.min_rtt = Some(sample.min_rtt);

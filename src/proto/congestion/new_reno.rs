@@ -107,12 +107,6 @@ impl Controller for NewReno {
         true
     }
 
-    // A controller that wraps this one may forward only this deprecated method, so it must agree
-    // with `responds_to_ecn`.
-    fn answers_marks(&self) -> bool {
-        self.responds_to_ecn()
-    }
-
     fn on_ack(&mut self, sample: &AckSample) {
         if self.rounds.begins(sample) {
             self.flight.on_round(sample);

@@ -77,9 +77,8 @@ impl Connection {
     }
 
     /// Takes the latest report about this connection, for [`Connection::handle_shared_absence`].
-    #[doc(hidden)]
     #[inline]
-    pub fn take_absence(&mut self) -> Option<(PeerId, Absence)> {
+    pub(crate) fn take_absence(&mut self) -> Option<(PeerId, Absence)> {
         let absence = self.reach.take_absence()?;
         let peer = match absence {
             Absence::PortClosed | Absence::Forgotten => self.peer?.id(self.remote)?,
@@ -89,8 +88,7 @@ impl Connection {
     }
 
     /// Returns the endpoint whose absence would affect this connection.
-    #[doc(hidden)]
-    pub fn peer_id(&self) -> Option<PeerId> {
+    pub(crate) fn peer_id(&self) -> Option<PeerId> {
         match self.phase {
             // Each link brings its own reports, and those about UDP do not apply to it.
             _ if self.reach.routing.is_over_tcp() => None,
@@ -120,8 +118,7 @@ impl Connection {
 
     /// Handles a report about another connection with the same [`Connection::peer_id`]. An idle
     /// connection ignores it unless `is_repeated`, so that a single report causes few probes.
-    #[doc(hidden)]
-    pub fn handle_shared_absence(&mut self, now: Time, absence: Absence, is_repeated: bool) {
+    pub(crate) fn handle_shared_absence(&mut self, now: Time, absence: Absence, is_repeated: bool) {
         self.with_reach(now, |reach, cx| {
             reach.on_shared_report(absence, is_repeated, cx)
         });

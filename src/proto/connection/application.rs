@@ -259,9 +259,6 @@ impl Connection {
 
     /// Returns true if a third of the send buffer is free, as in Linux TCP, or if a write would
     /// fail at once.
-    ///
-    /// While the driver schedules this connection with `set_crowd`, three quarters must be free, so
-    /// that a writer is woken once per send quantum.
     pub fn is_writable(&self) -> bool {
         self.sender.is_writable(|| self.send_conditions())
     }

@@ -29,8 +29,7 @@ impl Connection {
     /// Handles packets from a carrier, which `deliver` passes in as usual. Returns true if that has
     /// moved the connection there. After a move to the spare socket, the driver must exchange it
     /// with the connection's socket.
-    #[doc(hidden)]
-    pub fn receive_on(&mut self, carrier: Carrier, deliver: impl FnOnce(&mut Self)) -> bool {
+    pub(crate) fn receive_on(&mut self, carrier: Carrier, deliver: impl FnOnce(&mut Self)) -> bool {
         if !self.reach.routing.has_carrier(carrier) {
             return false;
         }
@@ -86,16 +85,14 @@ impl Connection {
     }
 
     /// Returns false if [`Connection::poll_trial`] has nothing to do.
-    #[doc(hidden)]
     #[inline]
-    pub fn is_trial_due(&self) -> bool {
+    pub(crate) fn is_trial_due(&self) -> bool {
         self.reach.routing.is_spare_due()
     }
 
     /// Opens or closes the spare socket if that is due. If a PROBE is due there, it fills the empty
     /// batch. The caller must pass that to [`Connection::seal`], and send it on the spare socket.
-    #[doc(hidden)]
-    pub fn poll_trial(
+    pub(crate) fn poll_trial(
         &mut self,
         now: Time,
         carriers: &mut impl Carriers,
@@ -139,8 +136,7 @@ impl Connection {
     }
 
     /// Returns what a client's driver must do with one of its links.
-    #[doc(hidden)]
-    pub fn poll_links(&mut self) -> Option<(LinkId, LinkAction)> {
+    pub(crate) fn poll_links(&mut self) -> Option<(LinkId, LinkAction)> {
         let (link, action) = self.reach.routing.poll_link()?;
         let is_attempt = action == LinkAction::Open && self.reach.routing.is_over_tcp();
         if let Some(syn) = self.syn_sent() {
@@ -158,8 +154,7 @@ impl Connection {
     }
 
     /// Reports the state of the link in use.
-    #[doc(hidden)]
-    pub fn set_link_state(&mut self, now: Time, state: LinkState) {
+    pub(crate) fn set_link_state(&mut self, now: Time, state: LinkState) {
         self.reach.set_link_state(now, state);
     }
 

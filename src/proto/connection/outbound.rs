@@ -17,7 +17,7 @@ mod repair;
 mod unbatched;
 
 use super::{Connection, Phase};
-use crate::stream::{Next, SendGrant, SendHalf};
+use crate::stream::{Next, SendHalf};
 use header::WithAck;
 use plan::Plan;
 
@@ -154,13 +154,12 @@ impl Connection {
         if self.phase != Phase::Open {
             return None;
         }
-        let is_held = || self.sender.grant() == SendGrant::Wait || self.is_coalescing();
         match self.next_in_stream() {
             // Like a retransmission, a queued datagram is limited only by cwnd and pacing.
             _ if self.datagrams.is_waiting() => {}
             Next::Nothing => return Some(Limit::Application),
             Next::Blocked => return Some(Limit::Window),
-            Next::New if is_held() => return Some(Limit::Application),
+            Next::New if self.is_coalescing() => return Some(Limit::Application),
             Next::Lost | Next::New | Next::Fin => {}
         }
         match self.admission(now, self.datagram_size()) {

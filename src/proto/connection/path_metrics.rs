@@ -19,7 +19,7 @@ use crate::time::Time;
 /// The measurements of the path to one IP address.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PathMetrics {
+pub(crate) struct PathMetrics {
     pub(crate) peer: IpAddr,
     /// The local address, if the driver knows it.
     pub local: Option<IpAddr>,
@@ -64,9 +64,8 @@ impl Connection {
 
     /// Takes the measurements since the last call, for the endpoint's path cache. There are some
     /// when the connection has closed, and at most once per second after a loss.
-    #[doc(hidden)]
     #[inline]
-    pub fn take_path_metrics(&mut self, now: Time) -> Option<PathMetrics> {
+    pub(crate) fn take_path_metrics(&mut self, now: Time) -> Option<PathMetrics> {
         let loss = self
             .recovery
             .take_loss_counts(now, self.phase == Phase::Closed)?;

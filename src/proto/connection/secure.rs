@@ -90,8 +90,7 @@ impl Connection {
 
     /// Authenticates and decrypts one datagram in place. Returns true if it is authentic and not a
     /// replay. The caller should then pass it to [`Connection::handle_opened`].
-    #[doc(hidden)]
-    pub fn open_sealed(&mut self, datagram: &mut [u8]) -> bool {
+    pub(crate) fn open_sealed(&mut self, datagram: &mut [u8]) -> bool {
         let Some(protection) = self.secure.as_mut().and_then(|it| it.protection.as_mut()) else {
             return false;
         };
@@ -106,8 +105,13 @@ impl Connection {
 
     /// Handles consecutive datagrams that [`Connection::open_sealed`] has decrypted and accepted.
     /// Each datagram but the last has `stride` bytes.
-    #[doc(hidden)]
-    pub fn handle_opened(&mut self, now: Time, meta: &Meta, mut datagrams: &[u8], stride: usize) {
+    pub(crate) fn handle_opened(
+        &mut self,
+        now: Time,
+        meta: &Meta,
+        mut datagrams: &[u8],
+        stride: usize,
+    ) {
         if let Some(secure) = self.secure.as_mut().filter(|_| !datagrams.is_empty()) {
             if secure.handshaking.take().is_some() {
                 self.timers.stop(Timer::Syn);
@@ -184,9 +188,8 @@ impl Connection {
 
     /// Encrypts, in place and where required, a batch that [`Connection::poll_unsealed`] has
     /// filled. If encryption fails, this clears the batch, fails the connection and returns false.
-    #[doc(hidden)]
     #[inline]
-    pub fn seal(&mut self, batch: &mut Batch) -> bool {
+    pub(crate) fn seal(&mut self, batch: &mut Batch) -> bool {
         if !batch.wants_seal() || batch.datagrams_mut().all(|it| self.seal_datagram(it)) {
             return true;
         }

@@ -7,8 +7,6 @@ use crate::wire::{Batch, Body, ConnectionId, Ecn, Meta, Packet, decode};
 mod coalesce;
 mod conformance;
 mod connect;
-#[expect(deprecated, reason = "the deprecated API must keep working")]
-mod crowd;
 mod datagrams;
 mod gap_window;
 mod hostile;
@@ -20,8 +18,6 @@ mod receive_limit;
 mod repair;
 mod scatter_gather;
 mod shutdown;
-#[expect(deprecated, reason = "the deprecated API must keep working")]
-mod single_link;
 mod transfer;
 
 const CLIENT: &str = "192.0.2.1:1000";

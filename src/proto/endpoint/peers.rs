@@ -354,14 +354,6 @@ impl Endpoint {
     pub fn share_pacers(&mut self, new_lock: NewLock) {
         self.peers.new_lock = Some(new_lock);
     }
-
-    /// Stores the result of [`Connection::take_path_metrics`] as a hint for its address.
-    #[doc(hidden)]
-    pub fn add_path_metrics(&mut self, now: Time, metrics: PathMetrics) {
-        self.peers
-            .entry(Key::Hint(metrics.peer))
-            .add_metrics(now, metrics);
-    }
 }
 
 #[cfg(test)]

@@ -155,7 +155,6 @@ impl Model {
         assert_eq!(set.first(), ranges.first().cloned());
         assert_eq!(set.last(), ranges.last().cloned());
         assert_eq!(set.is_empty(), ranges.is_empty());
-        assert_eq!(usize::try_from(set.covered()).unwrap(), self.numbers.len());
         for number in 0..2 * NUMBERS {
             assert_eq!(set.contains(number), self.numbers.contains(&number));
         }

@@ -61,7 +61,7 @@ impl Recovery {
     /// # Errors
     /// Returns [`AckOfUnsent`] if a range covers a packet that was never sent. The state is then
     /// unchanged.
-    pub fn on_ack(
+    pub(crate) fn on_ack(
         &mut self,
         now: Time,
         ranges: impl Iterator<Item = RangeInclusive<PacketNumber>> + Clone,
@@ -237,7 +237,7 @@ impl Recovery {
         let (overtaking, next) = (self.largest_acked, self.next_number());
         let is_single = ranges.size_hint() == (1, Some(1));
         for range in ranges {
-            self.sent.acknowledge_with(
+            self.sent.acknowledge(
                 is_single,
                 range,
                 #[inline(always)]

@@ -1,6 +1,6 @@
 //! Decides whether the congestion window and the pacer allow a packet, and sets the pacing rate.
 
-use super::{Admission, Recovery, SendClass};
+use super::{Admission, Recovery};
 use crate::congestion::{Controller, LOCAL_RTT};
 use crate::limits::BURST_SEGMENTS;
 use crate::time::Time;
@@ -19,11 +19,11 @@ const SHORT_TRANSFER_BYTES: u64 = 128 << 10;
 
 impl Recovery {
     /// Returns whether a packet of `size` bytes may be sent now, or what it must wait for.
+    ///
+    /// `waiting` is the bytes queued for sending, including this packet's. If they are less than the
+    /// pacer's quantum, it waits only for enough credit to send them.
     #[inline(always)]
-    pub fn admission(&self, now: Time, size: u16, class: SendClass) -> Admission {
-        let SendClass::Data { waiting } = class else {
-            return Admission::Send;
-        };
+    pub(crate) fn admission(&self, now: Time, size: u16, waiting: u64) -> Admission {
         // With nothing in flight no ACK will arrive, so send even if the window is too small.
         if self.bytes_in_flight > 0 && u64::from(size) > self.burst_room() {
             return Admission::AwaitAck;

@@ -85,7 +85,7 @@ impl LossTally {
 impl Recovery {
     /// Handles the deadline by declaring packets lost or by requesting probes. Does nothing before
     /// the deadline.
-    pub fn on_timeout(&mut self, now: Time, out: &mut Outcome) {
+    pub(crate) fn on_timeout(&mut self, now: Time, out: &mut Outcome) {
         out.probes = 0;
         out.largest_newly_acked = None;
         let Some(deadline) = self.deadline().filter(|deadline| deadline.at <= now) else {
@@ -133,7 +133,7 @@ impl Recovery {
     /// Returns when `on_timeout` must be called, or `None` exactly when no ack-eliciting packet is
     /// in flight.
     #[inline]
-    pub fn deadline(&self) -> Option<Deadline> {
+    pub(crate) fn deadline(&self) -> Option<Deadline> {
         self.has_packets_in_flight()
             .then(|| self.flight_deadline())?
     }

@@ -54,7 +54,7 @@ pub enum EcnState {
 
 /// The ECN information of one ACK.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct EcnReport {
+pub(crate) struct EcnReport {
     /// The ACK's ECN counts, if it has any.
     pub counts: Option<EcnCounts>,
     /// How many marked packets on the current path the ACK newly acknowledges.
@@ -66,31 +66,8 @@ pub struct EcnReport {
 }
 
 /// The ECN validation state of a connection. Each new path is validated separately.
-///
-/// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::recovery::{EcnReport, EcnState, EcnValidation};
-/// use aqueduct::wire::{EcnCounts, PacketNumber};
-///
-/// let mut ecn = EcnValidation::default();
-/// assert!(!ecn.may_mark(), "ECN was not negotiated");
-/// ecn.start(PacketNumber::new(1));
-/// assert!(ecn.may_mark());
-/// ecn.on_marked_sent();
-/// ecn.on_marked_sent();
-///
-/// let counts = EcnCounts { ect0: 1, ect1: 0, ce: 1 };
-/// let report = EcnReport {
-///     counts: Some(counts),
-///     newly_acked: 2,
-///     is_newest: true,
-///     next: PacketNumber::new(3),
-/// };
-/// assert_eq!(ecn.on_ack(&report), 1, "one packet met congestion");
-/// assert_eq!(ecn.state(), EcnState::Capable);
-/// ```
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct EcnValidation {
+pub(crate) struct EcnValidation {
     state: EcnState,
     /// The peer's counts from the last ACK that was accepted.
     counted: EcnCounts,
@@ -116,7 +93,7 @@ pub struct EcnValidation {
 impl EcnValidation {
     /// Starts testing the path at packet `next`, after ECN was negotiated or the path changed.
     /// Earlier results are discarded.
-    pub fn start(&mut self, next: PacketNumber) {
+    pub(crate) fn start(&mut self, next: PacketNumber) {
         self.state = EcnState::Testing;
         self.from = next;
         self.tested = 0;
@@ -127,12 +104,12 @@ impl EcnValidation {
     }
 
     /// Stops marking packets until [`EcnValidation::start`] is called.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.state = EcnState::Off;
     }
 
     /// Returns whether the next packet should be marked ECT(0).
-    pub fn may_mark(&self) -> bool {
+    pub(crate) fn may_mark(&self) -> bool {
         match self.state {
             EcnState::Off | EcnState::Failed => false,
             EcnState::Testing => self.tested < TEST_PACKETS,
@@ -141,7 +118,7 @@ impl EcnValidation {
     }
 
     /// Records that a marked packet was sent.
-    pub fn on_marked_sent(&mut self) {
+    pub(crate) fn on_marked_sent(&mut self) {
         self.uncounted = self.uncounted.saturating_add(1);
         self.tested = self.tested.saturating_add(1);
     }
@@ -150,7 +127,7 @@ impl EcnValidation {
     ///
     /// Losing all ten packets of a test means that the path drops marked packets. Ten consecutive
     /// losses on a validated path may be an outage or a route change, so the path is tested again.
-    pub fn on_marked_lost(&mut self, number: PacketNumber, next: PacketNumber) {
+    pub(crate) fn on_marked_lost(&mut self, number: PacketNumber, next: PacketNumber) {
         if number < self.from {
             return;
         }
@@ -167,7 +144,7 @@ impl EcnValidation {
 
     /// Processes an ACK and returns how many CE marks it newly reports.
     #[inline(always)]
-    pub fn on_ack(&mut self, report: &EcnReport) -> u64 {
+    pub(crate) fn on_ack(&mut self, report: &EcnReport) -> u64 {
         // The peer may omit counts that are all zero.
         let counts = report.counts.unwrap_or_default();
         match self.state {
@@ -242,7 +219,7 @@ impl EcnValidation {
     /// its minimum. A sender that cannot slow down further must let the path signal congestion by
     /// dropping packets (RFC 3168 s6.1.2, RFC 9000 s13.4.2).
     #[inline]
-    pub fn on_window(&mut self, is_minimum: bool) {
+    pub(crate) fn on_window(&mut self, is_minimum: bool) {
         if !is_minimum {
             self.ce_at_min_window = 0;
         } else if self.ce_at_min_window >= CE_AT_MIN_WINDOW_MAX && self.may_mark() {
@@ -266,12 +243,12 @@ impl EcnValidation {
     }
 
     /// Returns the validation state of the current path.
-    pub fn state(&self) -> EcnState {
+    pub(crate) fn state(&self) -> EcnState {
         self.state
     }
 
     /// Returns the total number of CE marks reported.
-    pub fn ce(&self) -> u64 {
+    pub(crate) fn ce(&self) -> u64 {
         self.ce
     }
 }

@@ -5,7 +5,7 @@ use crate::congestion::Congestion;
 
 impl Recovery {
     /// Releases unused buffers. Call it when nothing has been sent for a while.
-    pub fn rest(&mut self) {
+    pub(crate) fn rest(&mut self) {
         self.commit_batch();
         self.pending = None;
         self.sent.shrink();

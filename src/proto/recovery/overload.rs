@@ -23,13 +23,11 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 pub(super) use pacer::{SENDERS_MIN, SharedPacer, Ticket};
 
 /// The state that the connections to one peer share. It is empty until there are several.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct PeerPacer(pub(super) Option<Box<SharedPacer>>);
 
 /// Guards a [`PeerPacer`]. The driver provides this, because only it knows which threads use the
 /// connections.
-#[doc(hidden)]
 pub trait PacerLock: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
     /// Calls `act` once, with exclusive access. It takes no further lock.
     fn with(&self, act: &mut dyn FnMut(&mut PeerPacer));

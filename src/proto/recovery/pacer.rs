@@ -52,24 +52,8 @@ const DATAGRAMS_MIN: u64 = 2;
 const BYTE: i64 = 1_000_000_000;
 
 /// A token bucket pacer. With a rate of 0, it never delays a packet.
-///
-/// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::recovery::Pacer;
-/// use aqueduct::time::Time;
-///
-/// let mut pacer = Pacer::new(1_000);
-/// pacer.set_rate(Time::ZERO, 1_000_000);
-/// // An initial window may be sent at once. The next two datagrams must wait for credit.
-/// for _ in 0..16 {
-///     assert_eq!(pacer.ready_at(Time::ZERO, 1_000, u64::MAX), None);
-///     pacer.on_sent(Time::ZERO, 1_000, false);
-/// }
-/// let next = pacer.ready_at(Time::ZERO, 1_000, u64::MAX);
-/// assert_eq!(next, Some(Time::from_millis(2)));
-/// ```
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Pacer {
+pub(crate) struct Pacer {
     /// The pacing rate in bytes per second, or 0 for no pacing.
     rate: u64,
     /// The maximum datagram size in bytes.
@@ -101,7 +85,7 @@ pub struct Pacer {
 impl Pacer {
     /// Creates a pacer for datagrams of up to `mtu` bytes, with no rate and with credit for a first
     /// burst.
-    pub fn new(mtu: u16) -> Self {
+    pub(crate) fn new(mtu: u16) -> Self {
         let mut pacer = Pacer {
             rate: 0,
             mtu: mtu.max(1),
@@ -125,7 +109,7 @@ impl Pacer {
     /// batch, have an effect. The limit applies to the quantum, the bucket and the first burst,
     /// even if late wakeups then lose credit.
     #[must_use]
-    pub fn with_burst_max(mut self, datagrams: u16) -> Self {
+    pub(crate) fn with_burst_max(mut self, datagrams: u16) -> Self {
         self.burst_max = datagrams.max(1);
         self.resize();
         self.restart(Time::ZERO);
@@ -134,7 +118,7 @@ impl Pacer {
 
     /// Sets the pacing rate in bytes per second. A rate of 0 disables pacing.
     #[inline]
-    pub fn set_rate(&mut self, now: Time, rate: u64) {
+    pub(crate) fn set_rate(&mut self, now: Time, rate: u64) {
         if rate == self.rate {
             return;
         }
@@ -153,7 +137,7 @@ impl Pacer {
 
     /// Sets the preferred quantum in bytes. `None` means one millisecond at the pacing rate.
     #[inline]
-    pub fn set_quantum(&mut self, bytes: Option<u64>) {
+    pub(crate) fn set_quantum(&mut self, bytes: Option<u64>) {
         let bytes = bytes.map(|it| NonZeroU64::new(it).unwrap_or(NonZeroU64::MIN));
         if bytes != self.wanted {
             self.wanted = bytes;
@@ -171,39 +155,41 @@ impl Pacer {
     }
 
     /// Sets the maximum datagram size in bytes.
-    pub fn set_mtu(&mut self, mtu: u16) {
+    pub(crate) fn set_mtu(&mut self, mtu: u16) {
         self.mtu = mtu.max(1);
         self.resize();
     }
 
     /// Returns the pacing rate in bytes per second, or 0 if pacing is off.
-    pub fn rate(&self) -> u64 {
+    pub(crate) fn rate(&self) -> u64 {
         self.rate
     }
 
     /// Returns the bytes released at a time.
-    pub fn quantum(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn quantum(&self) -> u64 {
         self.quantum
     }
 
     /// Returns the bucket size, which is the largest burst in bytes after a pause.
-    pub fn capacity(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn capacity(&self) -> u64 {
         self.capacity
     }
 
     /// Allows another unpaced burst. Call it after an ACK or a loss, or when nothing is in flight.
-    pub fn renew_burst(&mut self, cwnd: u64) {
+    pub(crate) fn renew_burst(&mut self, cwnd: u64) {
         self.burst = UNPACED_BURST.max(cwnd / 2);
     }
 
     /// Returns the bytes that may be sent before the next [`Pacer::renew_burst`]. This is unlimited
     /// while pacing, because the rate applies instead.
-    pub fn burst_room(&self) -> u64 {
+    pub(crate) fn burst_room(&self) -> u64 {
         if self.rate == 0 { self.burst } else { u64::MAX }
     }
 
     /// Resets the credit to an initial window, for a new path or after a long idle period.
-    pub fn restart(&mut self, now: Time) {
+    pub(crate) fn restart(&mut self, now: Time) {
         let window = initial_window(self.mtu);
         let burst_max = self.mtu().saturating_mul(self.burst_max.into());
         self.credit = to_credit(window.min(burst_max));
@@ -214,7 +200,7 @@ impl Pacer {
 
     /// Records that everything allowed has been sent. `has_backlog` is true if more data is waiting
     /// only for the pacer.
-    pub fn on_drained(&mut self, has_backlog: bool) {
+    pub(crate) fn on_drained(&mut self, has_backlog: bool) {
         if self.has_backlog && !has_backlog {
             // Discard the extra credit of a late wakeup, so that it cannot enlarge a later burst.
             self.credit = self.credit.min(to_credit(self.capacity));
@@ -226,7 +212,7 @@ impl Pacer {
     /// that can be sent before the next ACK. If it is less than a quantum, the sender waits only
     /// for that much credit.
     #[inline]
-    pub fn ready_at(&self, now: Time, size: u16, room: u64) -> Option<Time> {
+    pub(crate) fn ready_at(&self, now: Time, size: u16, room: u64) -> Option<Time> {
         match self.has_credit(size) {
             true => None,
             false => self.credited_at(now, size.into(), room),
@@ -259,7 +245,7 @@ impl Pacer {
     }
 
     /// Returns how many full-sized datagrams of `size` bytes may be sent now.
-    pub fn room_for_more(&self, now: Time, size: u64) -> u64 {
+    pub(crate) fn room_for_more(&self, now: Time, size: u64) -> u64 {
         if self.rate == 0 {
             return u64::MAX;
         }
@@ -276,7 +262,7 @@ impl Pacer {
     /// Charges a sent packet of `size` bytes, even if it bypassed the pacer. `last` is true if
     /// nothing more is queued.
     #[inline]
-    pub fn on_sent(&mut self, now: Time, size: u16, last: bool) {
+    pub(crate) fn on_sent(&mut self, now: Time, size: u16, last: bool) {
         self.burst = self.burst.saturating_sub(u64::from(size));
         // Without pacing, packets use up the first burst's credit but incur no debt.
         let paced = self.rate > 0;

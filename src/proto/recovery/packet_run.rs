@@ -11,7 +11,7 @@ impl Recovery {
     /// Returns how many datagrams of `size` bytes may follow the last one sent, while leaving room
     /// in the window for two more. Returns 0 during ECN testing and proportional rate reduction,
     /// where each packet must be checked separately.
-    pub fn room_for_more(&self, now: Time, size: u16) -> u64 {
+    pub(crate) fn room_for_more(&self, now: Time, size: u16) -> u64 {
         if self.reduction.is_some() || self.ecn.state() == EcnState::Testing {
             return 0;
         }
@@ -23,7 +23,7 @@ impl Recovery {
     /// Records `count` consecutive packets starting with `first`, like repeated calls to
     /// [`Recovery::on_sent`]. All have the same size and the same length of stream data.
     /// [`Recovery::room_for_more`] must have allowed them, and more data must be queued.
-    pub fn on_more_sent(&mut self, now: Time, first: &SentPacket, count: u64) {
+    pub(crate) fn on_more_sent(&mut self, now: Time, first: &SentPacket, count: u64) {
         let size = u64::from(first.size);
         let mut snapshot = self
             .delivery

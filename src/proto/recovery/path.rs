@@ -17,7 +17,7 @@ use crate::time::Time;
 impl Recovery {
     /// Resets the RTT, the congestion window and the MTU for a new path (RFC 9000 s9.4). Packets in
     /// flight stay tracked, but no longer affect congestion control.
-    pub fn on_new_path(&mut self, mtu: u16) {
+    pub(crate) fn on_new_path(&mut self, mtu: u16) {
         self.rtt = RttEstimator::default();
         self.sampled_from = None;
         self.pto_before_pause = None;
@@ -33,7 +33,7 @@ impl Recovery {
     /// Handles a NAT rebinding, in which only the peer's port changes. The RTT, the window and the
     /// ECN state are kept (RFC 9000 s9.4). Packets in flight are retransmitted at once, as in
     /// [`Recovery::abandon_flight`].
-    pub fn on_rebound(&mut self, now: Time, out: &mut Outcome) {
+    pub(crate) fn on_rebound(&mut self, now: Time, out: &mut Outcome) {
         self.abandon_flight(now, out);
         self.leave_path();
         self.reduction = None;
@@ -49,7 +49,7 @@ impl Recovery {
     ///
     /// The contents are returned for retransmission. This is not congestion, so neither the
     /// controller nor ECN validation is notified. A late ACK is still recognized.
-    pub fn abandon_flight(&mut self, now: Time, out: &mut Outcome) {
+    pub(crate) fn abandon_flight(&mut self, now: Time, out: &mut Outcome) {
         while let Some(lost) = self.sent.lose_oldest(now) {
             self.counts.lost += 1;
             self.counts.bytes_lost += u64::from(lost.size);

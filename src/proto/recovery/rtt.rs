@@ -12,10 +12,10 @@ use crate::time::{Nanos, Time};
 ///
 /// Timestamps have nanosecond resolution, but a thread wakes about 50 us late, and common event
 /// loops have millisecond timers. A smaller value would mistake a late wakeup for a lost packet.
-pub const GRANULARITY: Duration = Duration::from_millis(1);
+pub(crate) const GRANULARITY: Duration = Duration::from_millis(1);
 
 /// The RTT that is assumed before the first sample (RFC 9002 s6.2.2).
-pub const INITIAL_RTT: Duration = Duration::from_millis(333);
+pub(crate) const INITIAL_RTT: Duration = Duration::from_millis(333);
 
 /// Samples are raised to at least this, so that dividing by an RTT is safe.
 const RTT_MIN: Nanos = Nanos::of(Duration::from_micros(1));
@@ -28,20 +28,8 @@ const RESTART_GAP_MIN: Nanos = Nanos::of(Duration::from_millis(100));
 const MIN_RTT_WINDOW: Duration = Duration::from_secs(300);
 
 /// Estimates the smoothed RTT, the RTT variation and the minimum RTT.
-///
-/// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::recovery::RttEstimator;
-/// use std::time::Duration;
-///
-/// let mut rtt = RttEstimator::default();
-/// assert_eq!(rtt.srtt(), None);
-/// rtt.sample(Duration::from_millis(80), Duration::ZERO);
-/// assert_eq!(rtt.srtt(), Some(Duration::from_millis(80)));
-/// assert_eq!(rtt.rttvar(), Duration::from_millis(40));
-/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RttEstimator {
+pub(crate) struct RttEstimator {
     /// `None` before the first sample.
     estimate: Option<Estimate>,
     min_filter: WindowedMin,
@@ -98,6 +86,11 @@ impl RttEstimator {
         self.min_rtt().is_some_and(|min| floor > min + min / 8)
     }
 
+    #[cfg(test)]
+    pub(crate) fn sample(&mut self, rtt: Duration, ack_delay: Duration) {
+        self.sample_nanos(Nanos::of(rtt), Nanos::of(ack_delay));
+    }
+
     /// Adds an RTT sample, which includes the `ack_delay` that the peer reported.
     ///
     /// The ACK delay is subtracted from the sample, but never so that the result falls below
@@ -106,10 +99,6 @@ impl RttEstimator {
     ///
     /// A sample far below the minimum RTT restarts the estimate. All earlier samples then included
     /// a wait, as in a burst of handshakes, and would inflate the timeouts for many round trips.
-    pub fn sample(&mut self, rtt: Duration, ack_delay: Duration) {
-        self.sample_nanos(Nanos::of(rtt), Nanos::of(ack_delay));
-    }
-
     #[inline(always)]
     pub(super) fn sample_nanos(&mut self, rtt: Nanos, ack_delay: Nanos) {
         let rtt = rtt.max(RTT_MIN);
@@ -135,12 +124,12 @@ impl RttEstimator {
     }
 
     /// Returns the smoothed RTT, or `None` before the first sample.
-    pub fn srtt(&self) -> Option<Duration> {
+    pub(crate) fn srtt(&self) -> Option<Duration> {
         self.estimate.map(|estimate| estimate.srtt.get())
     }
 
     /// Returns the mean deviation of the RTT, or zero before the first sample.
-    pub fn rttvar(&self) -> Duration {
+    pub(crate) fn rttvar(&self) -> Duration {
         self.estimate
             .map_or(Duration::ZERO, |it| it.rttvar.duration())
     }
@@ -171,23 +160,23 @@ impl RttEstimator {
     }
 
     /// Returns the latest RTT sample, or `None` before the first.
-    pub fn latest(&self) -> Option<Duration> {
+    pub(crate) fn latest(&self) -> Option<Duration> {
         self.estimate.map(|estimate| estimate.latest.get())
     }
 
     /// Returns the minimum RTT of the last few minutes, or `None` before the first sample.
-    pub fn min_rtt(&self) -> Option<Duration> {
+    pub(crate) fn min_rtt(&self) -> Option<Duration> {
         self.min_nanos().map(Nanos::duration)
     }
 
     /// Expires an old minimum RTT. Call it just before adding a sample.
-    pub fn advance(&mut self, now: Time) {
+    pub(crate) fn advance(&mut self, now: Time) {
         self.min_filter.advance(now);
     }
 
     /// Returns the larger of the smoothed and the latest RTT, which is how long an ACK may take
     /// without being late (RFC 9002 s6.1.2). Returns [`INITIAL_RTT`] before the first sample.
-    pub fn expected(&self) -> Duration {
+    pub(crate) fn expected(&self) -> Duration {
         self.expected_nanos().duration()
     }
 
@@ -196,14 +185,14 @@ impl RttEstimator {
     ///
     /// While a queue drains, the smoothed RTT stays high for several round trips. Pacing by the
     /// smoothed RTT would then delay a small window as much as the queue did.
-    pub fn spreading(&self) -> Option<Duration> {
+    pub(crate) fn spreading(&self) -> Option<Duration> {
         self.estimate
             .map(|estimate| estimate.srtt.min(estimate.latest).get())
     }
 
     /// Makes the next sample the minimum RTT, because the path may have changed (RFC 9002 s5.2).
     /// Until then, the old minimum stays in use.
-    pub fn forget_min_rtt(&mut self) {
+    pub(crate) fn forget_min_rtt(&mut self) {
         self.min_filter.is_stale = true;
     }
 }

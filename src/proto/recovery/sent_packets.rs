@@ -30,7 +30,7 @@ use crate::wire::{Offset, PacketNumber, len_u64, range_len};
 use batches::Batches;
 pub(super) use batches::Mark;
 
-pub use batches::Snapshot;
+pub(crate) use batches::Snapshot;
 
 /// The number of slots that an empty ring keeps allocated until the connection is idle. On loopback
 /// the ring empties after every window, so this covers a 1 MiB window of 1,472-byte datagrams
@@ -41,26 +41,8 @@ const SLOTS_KEPT: usize = 1_024;
 const IDLE_SLOTS_MAX: usize = 256;
 
 /// The packets that are in flight or were recently declared lost.
-///
-/// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::recovery::{Contents, SentPacket, SentPackets, Snapshot};
-/// use aqueduct::wire::PacketNumber;
-///
-/// let first = PacketNumber::new(7);
-/// let mut sent = SentPackets::new(first);
-/// let packet =
-///     SentPacket { number: first, size: 1200, imm: false, contents: Contents::default() };
-/// sent.push(&packet, &Snapshot::default());
-/// assert!(sent.is_outstanding(first));
-///
-/// let mut sizes = Vec::new();
-/// sent.acknowledge(first..=first, |_, packet| sizes.push(packet.size));
-/// assert_eq!(sizes, [1200]);
-/// assert_eq!(sent.oldest_tracked(), first.next());
-/// ```
 #[derive(Debug, Serialize, Deserialize)]
-pub struct SentPackets {
+pub(crate) struct SentPackets {
     slots: VecDeque<Slot>,
     batches: Batches,
     /// When the remembered packets were declared lost, oldest first.
@@ -115,7 +97,7 @@ struct Losses {
 
 /// A packet that has just been acknowledged or declared lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Resolved {
+pub(crate) struct Resolved {
     /// The delivery state when the packet was sent.
     pub sent: Snapshot,
     /// Whether the packet had already been declared lost.
@@ -128,7 +110,7 @@ pub struct Resolved {
 
 /// The number and send time of the oldest packet in flight, for loss detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Oldest {
+pub(crate) struct Oldest {
     /// The packet number.
     pub number: PacketNumber,
     /// When the packet was sent.
@@ -137,7 +119,7 @@ pub struct Oldest {
 
 impl SentPackets {
     /// Creates an empty ring whose first packet number is `first`, without allocating.
-    pub fn new(first: PacketNumber) -> Self {
+    pub(crate) fn new(first: PacketNumber) -> Self {
         SentPackets {
             slots: VecDeque::new(),
             batches: Batches::default(),
@@ -149,23 +131,23 @@ impl SentPackets {
     }
 
     /// Returns the number that the next packet must use.
-    pub fn next_number(&self) -> PacketNumber {
+    pub(crate) fn next_number(&self) -> PacketNumber {
         self.number_of(self.slots.len())
     }
 
     /// Returns the oldest tracked packet number, or `next_number` if there is none.
-    pub fn oldest_tracked(&self) -> PacketNumber {
+    pub(crate) fn oldest_tracked(&self) -> PacketNumber {
         self.first
     }
 
     /// Returns the number of packets in flight.
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.in_flight
     }
 
     /// Returns the oldest packet in flight.
     #[inline(always)]
-    pub fn oldest_in_flight(&self) -> Option<Oldest> {
+    pub(crate) fn oldest_in_flight(&self) -> Option<Oldest> {
         match self.slots.get(self.resolved)? {
             Slot::Tracked(record) => Some(Oldest {
                 number: self.number_of(self.resolved),
@@ -181,7 +163,7 @@ impl SentPackets {
     }
 
     /// Returns whether the packet was sent and is neither acknowledged nor forgotten.
-    pub fn is_outstanding(&self, number: PacketNumber) -> bool {
+    pub(crate) fn is_outstanding(&self, number: PacketNumber) -> bool {
         self.sent_at(number).is_some()
     }
 
@@ -198,7 +180,7 @@ impl SentPackets {
     /// # Panics
     /// If its number is not [`SentPackets::next_number`], or its data longer than a datagram.
     #[inline(always)]
-    pub fn push(&mut self, packet: &SentPacket, sent: &Snapshot) {
+    pub(crate) fn push(&mut self, packet: &SentPacket, sent: &Snapshot) {
         assert_eq!(
             packet.number,
             self.next_number(),
@@ -211,7 +193,7 @@ impl SentPackets {
     }
 
     /// Skips the next packet number, which is then treated as already acknowledged.
-    pub fn leave_out(&mut self) {
+    pub(crate) fn leave_out(&mut self) {
         self.slots.push_back(Slot::Acked { skip: 1 });
         self.advance_cursor();
     }
@@ -220,18 +202,8 @@ impl SentPackets {
     /// first.
     ///
     /// The cost depends on the number of those packets, not on the length of the range.
-    #[inline]
-    pub fn acknowledge(
-        &mut self,
-        range: RangeInclusive<PacketNumber>,
-        found: impl FnMut(PacketNumber, Resolved),
-    ) {
-        self.acknowledge_with(true, range, found);
-    }
-
-    /// Like [`SentPackets::acknowledge`], with or without its fast path.
     #[inline(always)]
-    pub(super) fn acknowledge_with(
+    pub(super) fn acknowledge(
         &mut self,
         has_fast_path: bool,
         range: RangeInclusive<PacketNumber>,
@@ -321,7 +293,7 @@ impl SentPackets {
 
     /// Declares the oldest packet in flight lost. It stays tracked until
     /// [`SentPackets::forget_lost`].
-    pub fn lose_oldest(&mut self, now: Time) -> Option<Resolved> {
+    pub(crate) fn lose_oldest(&mut self, now: Time) -> Option<Resolved> {
         let Some(Slot::Tracked(record)) = self.slots.get_mut(self.resolved) else {
             return None;
         };
@@ -376,7 +348,7 @@ impl SentPackets {
     /// Forgets the packets that were declared lost at or before the time that `declared` returns.
     /// `declared` is called only if a lost packet is remembered.
     #[inline]
-    pub fn forget_lost(&mut self, declared: impl FnOnce() -> Time) {
+    pub(crate) fn forget_lost(&mut self, declared: impl FnOnce() -> Time) {
         let Some(Slot::Tracked(Record { lost: true, .. })) = self.slots.front() else {
             return;
         };
@@ -393,21 +365,21 @@ impl SentPackets {
 
     /// Clears the ring and frees its memory if nothing is in flight but old lost packets still keep
     /// more than `IDLE_SLOTS_MAX` slots in it.
-    pub fn quiet(&mut self) {
+    pub(crate) fn quiet(&mut self) {
         if self.in_flight == 0 && self.slots.len() > IDLE_SLOTS_MAX {
             self.clear();
         }
     }
 
     /// Frees the memory of an empty ring. Call it when the connection is idle.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         if self.slots.is_empty() {
             self.clear();
         }
     }
 
     /// Forgets everything except the next packet number, and frees the memory.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.first = self.next_number();
         self.slots = VecDeque::new();
         self.batches.clear();
@@ -418,7 +390,8 @@ impl SentPackets {
     }
 
     /// Returns the bytes of heap memory that the ring holds.
-    pub fn memory(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn memory(&self) -> usize {
         let losses = self.losses.capacity() * size_of::<Losses>();
         self.slots.capacity() * size_of::<Slot>() + losses + self.batches.memory()
     }

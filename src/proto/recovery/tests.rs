@@ -10,13 +10,14 @@ mod window_reduction;
 
 use std::ops::RangeInclusive;
 
+use super::types::AckOfUnsent;
 use super::*;
 use crate::time::Timer;
 use crate::wire::{AckFields, Offset};
 
 const MTU: u16 = 1_200;
-/// Stream data with an unlimited backlog.
-const DATA: SendClass = SendClass::Data { waiting: u64::MAX };
+/// The waiting bytes of a bulk sender.
+const DATA: u64 = u64::MAX;
 const DELAY_MAX: Duration = Duration::from_millis(8);
 
 fn at(millis: u64) -> Time {
@@ -522,7 +523,7 @@ fn full_window_blocks_data_but_not_probes() {
     }
     // The congestion window has 400 bytes of room left.
     assert_eq!(may(&script, 401, DATA), Admission::AwaitAck);
-    assert_eq!(may(&script, MTU, SendClass::Probe), Admission::Send);
+    // A probe is sent regardless, and counts.
     script.send(at(0), 1);
     assert_eq!(script.recovery.snapshot().bytes_in_flight, 16_800);
 }
@@ -764,15 +765,13 @@ fn short_transfer_on_new_path_is_not_paced() {
             script.send(at(0), 1);
         }
         script.ack(at(100), &[0..=last]);
-        let class = |sent: u64| SendClass::Data {
-            waiting: waiting - sent * u64::from(MTU),
-        };
+        let left = |sent: u64| waiting - sent * u64::from(MTU);
         let mut sent = 0;
-        while script.recovery.admission(at(100), MTU, class(sent)) == Admission::Send {
+        while script.recovery.admission(at(100), MTU, left(sent)) == Admission::Send {
             script.send(at(100), 1);
             sent += 1;
         }
-        (sent, script.recovery.admission(at(100), MTU, class(sent)))
+        (sent, script.recovery.admission(at(100), MTU, left(sent)))
     };
     let (all, then) = left_at_once(100_000, 40);
     assert_eq!(then, Admission::AwaitAck, "the window alone is the limit");

@@ -12,7 +12,7 @@ use crate::wire::{Offset, PacketNumber, range_len};
 /// What a packet carried. This determines what its ACK confirms, and what to retransmit if it is
 /// lost.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Contents {
+pub(crate) struct Contents {
     /// The range of stream data.
     pub data: Range<Offset>,
     /// Whether the packet carried the FIN.
@@ -45,7 +45,7 @@ impl Contents {
 
 /// A numbered packet that has just been sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SentPacket {
+pub(crate) struct SentPacket {
     /// The packet number.
     pub number: PacketNumber,
     /// The datagram size in bytes.
@@ -78,7 +78,7 @@ impl SentPacket {
 /// The caller drains and reuses this value. `acked`, `lost` and `lost_large` accumulate across
 /// calls, while the other fields are overwritten.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// The contents of newly acknowledged packets, including those already declared lost.
     pub acked: Vec<Contents>,
     /// The contents of lost packets, to be retransmitted.
@@ -95,23 +95,9 @@ pub struct Outcome {
     pub largest_size: u16,
 }
 
-/// The kind of packet to be sent, which determines the limits that apply to it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SendClass {
-    /// Stream data, which is subject to the congestion window and pacing.
-    Data {
-        /// The bytes queued for sending, including this packet's. If they are less than the pacer's
-        /// burst size (its quantum), the pacer waits only for enough credit to send them.
-        waiting: u64,
-    },
-    /// A probe or control packet. Neither the congestion window nor the pacer delays it, but its
-    /// bytes count against both.
-    Probe,
-}
-
 /// Whether a packet may be sent now, or what it must wait for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Admission {
+pub(crate) enum Admission {
     /// The packet may be sent now.
     Send,
     /// The pacer delays the packet until this time.
@@ -122,7 +108,7 @@ pub enum Admission {
 
 /// What keeps a sender from sending more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Limit {
+pub(crate) enum Limit {
     /// The sender has no new data and nothing to retransmit.
     Application,
     /// The peer's receive window.
@@ -136,11 +122,11 @@ pub enum Limit {
 /// An ACK covers a packet that was never sent. The caller counts these as a possible attack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("ACK for a packet that was never sent")]
-pub struct AckOfUnsent;
+pub(crate) struct AckOfUnsent;
 
 /// The recovery statistics that `info()` reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RecoverySnapshot {
+pub(crate) struct RecoverySnapshot {
     /// The smoothed RTT, or `None` before the first sample.
     pub srtt: Option<Duration>,
     /// The RTT variation (mean deviation).

@@ -98,7 +98,7 @@ impl Default for Checkpoint {
 impl Recovery {
     /// Starts a new batch. Earlier packets can no longer be rolled back.
     #[inline(always)]
-    pub fn begin_batch(&mut self, now: Time) {
+    pub(crate) fn begin_batch(&mut self, now: Time) {
         self.commit_batch();
         self.forget_old_losses(now);
     }
@@ -157,7 +157,7 @@ impl Recovery {
     /// Rolls back packet `from` and all later ones, which the socket did not send, and adds their
     /// contents to `out.lost`. Only packets sent since [`Recovery::begin_batch`] can be rolled
     /// back.
-    pub fn unsend(&mut self, from: PacketNumber, out: &mut Outcome) {
+    pub(crate) fn unsend(&mut self, from: PacketNumber, out: &mut Outcome) {
         if from >= self.next_number() {
             return;
         }

@@ -31,25 +31,6 @@ use crate::wire::{Offset, Slab, len_u64};
 const COPIED_MAX: usize = 64 << 10;
 
 /// The receive buffer of a stream.
-///
-/// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::stream::Assembler;
-/// use aqueduct::wire::Offset;
-///
-/// let limit = Offset::new(100);
-/// let mut assembler = Assembler::new();
-/// let late = assembler.insert(Offset::new(5), b" world", limit)?;
-/// assert!(late.out_of_order);
-/// let first = assembler.insert(Offset::ZERO, b"hello", limit)?;
-/// assert!(first.filled_gap);
-/// assert_eq!(first.advanced, 11);
-///
-/// let mut buf = [0; 16];
-/// let len = assembler.read(&mut buf);
-/// assert_eq!(&buf[..len], b"hello world");
-/// # Ok::<(), aqueduct::stream::AssemblerError>(())
-/// ```
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Assembler {
     chunks: ChunkStore,
@@ -101,30 +82,6 @@ impl Assembler {
     /// Starts a receive (GRO) batch of `len` bytes, which was received into `slab`. Call
     /// [`Assembler::end_train`] after inserting its segments. If the batch is large, the segments
     /// stay in `slab` instead of being copied.
-    ///
-    /// ```
-    /// # use aqueduct_proto as aqueduct;
-    /// use std::sync::Arc;
-    ///
-    /// use aqueduct::limits::SLAB_BYTES;
-    /// use aqueduct::stream::Assembler;
-    /// use aqueduct::wire::{Offset, Slab};
-    ///
-    /// let mut slab = Slab::new();
-    /// slab.space().fill(7);
-    /// let slab = Arc::new(slab);
-    /// let mut assembler = Assembler::new();
-    /// assembler.begin_train(&slab, SLAB_BYTES);
-    /// let segment = &(*slab).as_ref()[32..];
-    /// assembler.insert(Offset::ZERO, segment, Offset::new(1 << 20))?;
-    /// assembler.end_train();
-    /// assert_eq!(Arc::strong_count(&slab), 2, "nothing was copied yet");
-    ///
-    /// let mut buf = vec![0; SLAB_BYTES];
-    /// assert_eq!(assembler.read(&mut buf), segment.len());
-    /// assert_eq!(Arc::strong_count(&slab), 1);
-    /// # Ok::<(), aqueduct::stream::AssemblerError>(())
-    /// ```
     #[inline]
     pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
         if len >= KEPT_MIN {
@@ -306,7 +263,6 @@ impl Assembler {
     }
 
     /// Sets whether recently read bytes are retained for FEC decoding.
-    #[doc(hidden)]
     pub fn keep_history(&mut self, keep: bool) {
         self.keeps_history = keep;
     }

@@ -12,19 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::wire::{Offset, Window};
 
 /// The send window, as advertised by the peer.
-///
-/// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::stream::SendCredit;
-/// use aqueduct::wire::{Offset, Window};
-///
-/// let mut credit = SendCredit::new(Window::new(1_000));
-/// assert!(credit.update(Offset::new(600), Window::new(1_000)));
-/// assert!(!credit.update(Offset::new(600), Window::new(10)), "a smaller window is ignored");
-/// assert_eq!(credit.limit(), Offset::new(1_600));
-/// ```
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SendCredit {
+pub(crate) struct SendCredit {
     limit: Offset,
     largest_window: u64,
     /// The highest `ack_offset` seen.
@@ -33,7 +22,7 @@ pub struct SendCredit {
 
 impl SendCredit {
     /// Creates the send window from the value in the peer's SYN or SYNACK.
-    pub fn new(window: Window) -> Self {
+    pub(crate) fn new(window: Window) -> Self {
         let bytes = u64::from(window.get());
         SendCredit {
             limit: Offset::ZERO.plus(bytes),
@@ -43,7 +32,7 @@ impl SendCredit {
     }
 
     /// Applies the window from an ACK block. Returns true if the right edge advanced.
-    pub fn update(&mut self, ack_offset: Offset, window: Window) -> bool {
+    pub(crate) fn update(&mut self, ack_offset: Offset, window: Window) -> bool {
         let bytes = u64::from(window.get());
         self.largest_window = self.largest_window.max(bytes);
         let edge = ack_offset.plus(bytes);
@@ -65,12 +54,13 @@ impl SendCredit {
     }
 
     /// Returns the right edge. No byte at or beyond it may be sent.
-    pub fn limit(&self) -> Offset {
+    pub(crate) fn limit(&self) -> Offset {
         self.limit
     }
 
     /// Returns the largest window seen in bytes, which silly window avoidance needs.
-    pub fn largest_window(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn largest_window(&self) -> u64 {
         self.largest_window
     }
 
@@ -78,7 +68,7 @@ impl SendCredit {
     ///
     /// The open part of the window must fit all `unsent` bytes, a full payload of `mss` bytes, or
     /// half of the largest window seen (RFC 9293 s3.8.6.2.1).
-    pub fn is_worth_sending(&self, snd_nxt: Offset, unsent: u64, mss: u64) -> bool {
+    pub(crate) fn is_worth_sending(&self, snd_nxt: Offset, unsent: u64, mss: u64) -> bool {
         let room = self.limit.since(snd_nxt);
         let enough = unsent.min(mss).min(self.largest_window / 2).max(1);
         unsent > 0 && room >= enough
@@ -86,25 +76,15 @@ impl SendCredit {
 }
 
 /// The receive window that this side advertises.
-///
-/// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::stream::RecvCredit;
-/// use aqueduct::wire::Offset;
-///
-/// let mut credit = RecvCredit::new(10_000);
-/// assert_eq!(credit.advertise(Offset::new(100), 1_400), Offset::new(10_000), "too small");
-/// assert_eq!(credit.advertise(Offset::new(1_400), 1_400), Offset::new(11_400));
-/// ```
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct RecvCredit {
+pub(crate) struct RecvCredit {
     window: u64,
     edge: Offset,
 }
 
 impl RecvCredit {
     /// Creates a receive window of `window` bytes, which the handshake has already advertised.
-    pub fn new(window: u32) -> Self {
+    pub(crate) fn new(window: u32) -> Self {
         let window = u64::from(window);
         RecvCredit {
             window,
@@ -113,7 +93,7 @@ impl RecvCredit {
     }
 
     /// Returns the right edge that was last advertised.
-    pub fn edge(&self) -> Offset {
+    pub(crate) fn edge(&self) -> Offset {
         self.edge
     }
 
@@ -122,7 +102,7 @@ impl RecvCredit {
     ///
     /// The edge never moves back, and advances only in steps of at least `mss` or half the window,
     /// whichever is less (RFC 9293 s3.8.6.2.2).
-    pub fn advertise(&mut self, read_offset: Offset, mss: u64) -> Offset {
+    pub(crate) fn advertise(&mut self, read_offset: Offset, mss: u64) -> Offset {
         if let Some(edge) = self.next_edge(read_offset, mss) {
             self.edge = edge;
         }
@@ -138,7 +118,7 @@ impl RecvCredit {
     /// The check for too little to send a packet matters when the window holds only a few packets.
     /// Silly window avoidance can then stall the sender even though more than a quarter of the
     /// window remains.
-    pub fn wants_update(&self, rcv_nxt: Offset, read_offset: Offset, mss: u64) -> bool {
+    pub(crate) fn wants_update(&self, rcv_nxt: Offset, read_offset: Offset, mss: u64) -> bool {
         let left = self.edge.since(rcv_nxt);
         let is_short = left < self.min_step(mss).max(self.window / 4);
         is_short && self.next_edge(read_offset, mss).is_some()
@@ -157,12 +137,12 @@ impl RecvCredit {
 
     /// Sets the window size in bytes. A smaller size does not move the right edge back. The edge
     /// stays until the application has read enough (RFC 9293 s3.8.6, "shrinking the window").
-    pub fn set_window(&mut self, window: u64) {
+    pub(crate) fn set_window(&mut self, window: u64) {
         self.window = window;
     }
 
     /// Returns the window size in bytes.
-    pub fn window(&self) -> u64 {
+    pub(crate) fn window(&self) -> u64 {
         self.window
     }
 }

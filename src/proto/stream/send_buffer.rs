@@ -23,23 +23,8 @@ use crate::wire::{Offset, range_len};
 const IDLE_BYTES_MAX: usize = 2_048;
 
 /// The send buffer of a stream.
-///
-/// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::stream::SendBuffer;
-/// use aqueduct::wire::Offset;
-///
-/// let mut buffer = SendBuffer::new(1 << 20);
-/// assert_eq!(buffer.write(b"hello world"), 11);
-/// let range = buffer.take_new(5, Offset::MAX).expect("11 bytes are waiting");
-/// assert_eq!(buffer.slices(range.clone()).concat(), b"hello");
-/// buffer.on_lost(range.clone());
-/// assert_eq!(buffer.take_lost(1_400), Some(range.clone()));
-/// assert_eq!(buffer.on_acked(range), 5);
-/// assert_eq!(buffer.snd_una(), Offset::new(5));
-/// ```
 #[derive(Serialize, Deserialize)]
-pub struct SendBuffer {
+pub(crate) struct SendBuffer {
     capacity: usize,
     /// The bytes `snd_una..end`.
     #[serde(skip)]
@@ -74,7 +59,7 @@ enum Bursts {
 
 impl SendBuffer {
     /// Creates an empty buffer for up to `capacity` bytes, without allocating.
-    pub fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         SendBuffer {
             capacity,
             bytes: Store::default(),
@@ -89,7 +74,7 @@ impl SendBuffer {
 
     /// Copies as much of `data` as fits, and returns the number of bytes accepted.
     #[inline(always)]
-    pub fn write(&mut self, data: &[u8]) -> usize {
+    pub(crate) fn write(&mut self, data: &[u8]) -> usize {
         let taken = data.len().min(self.free());
         self.bytes.copy(&data[..taken], self.ring_for(taken));
         self.end = self.end.plus_len(taken);
@@ -98,7 +83,7 @@ impl SendBuffer {
 
     /// Like [`SendBuffer::write`], but references a long slice instead of copying it. The whole
     /// slice stays allocated, and counts as memory used, until all of it is acknowledged.
-    pub fn write_bytes(&mut self, data: &Bytes) -> usize {
+    pub(crate) fn write_bytes(&mut self, data: &Bytes) -> usize {
         let taken = data.len().min(self.free());
         if !Store::links(taken) {
             return self.write(&data[..taken]);
@@ -126,59 +111,59 @@ impl SendBuffer {
     }
 
     /// Returns the memory in bytes that the data would occupy after a write of `more` bytes.
-    pub fn room_for(&self, more: usize) -> usize {
+    pub(crate) fn room_for(&self, more: usize) -> usize {
         self.ring_for(more.min(self.free())) + self.bytes.pinned()
     }
 
     /// Returns the number of bytes that `write` would accept now.
-    pub fn free(&self) -> usize {
+    pub(crate) fn free(&self) -> usize {
         self.capacity.saturating_sub(self.bytes.len())
     }
 
     /// Returns the most bytes that the buffer accepts.
-    pub fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.capacity
     }
 
     /// Sets the capacity. Buffered data is kept even if it exceeds the new capacity.
-    pub fn set_capacity(&mut self, capacity: usize) {
+    pub(crate) fn set_capacity(&mut self, capacity: usize) {
         self.capacity = capacity;
     }
 
     /// Returns the offset of the oldest unacknowledged byte.
-    pub fn snd_una(&self) -> Offset {
+    pub(crate) fn snd_una(&self) -> Offset {
         self.snd_una
     }
 
     /// Returns the offset of the first unsent byte.
-    pub fn snd_nxt(&self) -> Offset {
+    pub(crate) fn snd_nxt(&self) -> Offset {
         self.snd_nxt
     }
 
     /// Returns the offset after the last byte written.
-    pub fn end(&self) -> Offset {
+    pub(crate) fn end(&self) -> Offset {
         self.end
     }
 
     /// Returns whether any lost data awaits retransmission.
-    pub fn has_lost(&self) -> bool {
+    pub(crate) fn has_lost(&self) -> bool {
         !self.lost.is_empty()
     }
 
     /// Returns the length of the first lost range, or 0 if there is none.
-    pub fn next_lost_len(&self) -> u64 {
+    pub(crate) fn next_lost_len(&self) -> u64 {
         self.lost.first().map_or(0, |range| range.end - range.start)
     }
 
     /// Returns up to `max` bytes of the first lost range, and marks them as in flight again.
-    pub fn take_lost(&mut self, max: usize) -> Option<Range<Offset>> {
+    pub(crate) fn take_lost(&mut self, max: usize) -> Option<Range<Offset>> {
         self.lost
             .take_first(Offset::ZERO.plus_len(max).get())
             .map(offsets)
     }
 
     /// Returns the next unsent range, of up to `max` bytes and below `limit`. Advances `snd_nxt`.
-    pub fn take_new(&mut self, max: usize, limit: Offset) -> Option<Range<Offset>> {
+    pub(crate) fn take_new(&mut self, max: usize, limit: Offset) -> Option<Range<Offset>> {
         let start = self.snd_nxt;
         let end = start.plus_len(max).min(limit).min(self.end());
         if end <= start {
@@ -190,7 +175,7 @@ impl SendBuffer {
 
     /// Returns up to `max` of the oldest sent but unacknowledged bytes, for a probe. If they were
     /// marked as lost, the mark is cleared.
-    pub fn take_oldest(&mut self, max: usize) -> Option<Range<Offset>> {
+    pub(crate) fn take_oldest(&mut self, max: usize) -> Option<Range<Offset>> {
         let start = self.snd_una;
         let acked = self
             .acked
@@ -209,7 +194,7 @@ impl SendBuffer {
     /// # Panics
     /// If the range is not within `snd_una..end`.
     #[inline(always)]
-    pub fn pieces(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn pieces(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
         assert!(
             self.snd_una <= range.start && range.start <= range.end && range.end <= self.end(),
             "{range:?} is not within {:?}..{:?}",
@@ -247,14 +232,14 @@ impl SendBuffer {
     ///
     /// # Panics
     /// As [`SendBuffer::pieces`].
-    pub fn slices(&self, range: Range<Offset>) -> Vec<&[u8]> {
+    pub(crate) fn slices(&self, range: Range<Offset>) -> Vec<&[u8]> {
         self.pieces(range).collect()
     }
 
     /// Marks `range` as acknowledged, and returns the number of newly acknowledged bytes. Any part
     /// beyond `snd_nxt` is ignored.
     #[inline]
-    pub fn on_acked(&mut self, range: Range<Offset>) -> usize {
+    pub(crate) fn on_acked(&mut self, range: Range<Offset>) -> usize {
         let range = self.in_flight_part(range);
         match range.is_empty() {
             true => 0,
@@ -322,7 +307,7 @@ impl SendBuffer {
     }
 
     /// Queues the unacknowledged part of a lost packet's range for retransmission.
-    pub fn on_lost(&mut self, range: Range<Offset>) {
+    pub(crate) fn on_lost(&mut self, range: Range<Offset>) {
         let range = self.in_flight_part(range);
         for hole in self.acked.missing(numbers(&range)) {
             self.lost.insert(hole);
@@ -330,7 +315,7 @@ impl SendBuffer {
     }
 
     /// Discards all data and frees its memory, after a reset.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.snd_una = self.end();
         self.snd_nxt = self.snd_una;
         self.bytes = Store::default();
@@ -358,7 +343,7 @@ impl SendBuffer {
 
     /// Returns the allocated memory in bytes.
     #[inline]
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         heap_total([self.bytes.memory(), self.acked.memory(), self.lost.memory()])
     }
 
@@ -366,7 +351,7 @@ impl SendBuffer {
     ///
     /// Until this call, an empty buffer keeps 2 KiB. It keeps its whole ring buffer if large bursts
     /// of writes follow each other closely.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.bursts = Bursts::Isolated;
         self.bytes.shrink(0);
         self.acked.shrink();

@@ -18,7 +18,7 @@ use super::{SendBuffer, SendCredit, SendHalf, Wake};
 use crate::config::Config;
 use crate::wire::{Offset, Window};
 
-pub(crate) use self::segments::{Next, SendGrant};
+pub(crate) use self::segments::Next;
 
 /// Owns all state of the outgoing stream.
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,9 +43,6 @@ pub(crate) struct Sender {
     write_was_partial: bool,
     /// A write was refused because the endpoint's memory budget is exhausted.
     lacks_memory: bool,
-    grant: SendGrant,
-    /// The driver schedules this connection round-robin with others.
-    is_crowded: bool,
     /// The peer's last ACK block reported that it is short of buffer space.
     is_peer_short: bool,
     /// This side asks the peer to buffer the unsent rest of the stream.
@@ -120,8 +117,6 @@ impl Sender {
             writer_waits: false,
             write_was_partial: false,
             lacks_memory: false,
-            grant: SendGrant::Any,
-            is_crowded: false,
             is_peer_short: false,
             offers_remainder: false,
             undelivered: Undelivered::default(),
@@ -182,10 +177,7 @@ impl Sender {
     /// Returns whether enough of the buffer is free to wake a writer, or a write would fail at once.
     pub(crate) fn is_writable(&self, path: impl Fn() -> SendConditions) -> bool {
         let is_open = self.access == Access::Now && !self.lacks_memory;
-        let wanted = match self.is_crowded {
-            true => self.buffer.capacity() / 4 * 3,
-            false => self.buffer.capacity() / 3,
-        };
+        let wanted = self.buffer.capacity() / 3;
         (is_open && self.buffer.free() >= wanted && self.has_unsent_room(path)) || self.is_closed()
     }
 

@@ -2,12 +2,11 @@
 
 use crate::connection::Connection;
 use crate::connection::ack::imm::OutgoingPacket;
-use crate::stream::SendGrant;
 
 impl Connection {
     /// Returns whether the next packet sets IMM, the request for an immediate ACK. The `ends` flag
-    /// is set if that packet is the last of the stream, of a full send buffer, of a send quantum or
-    /// of the lost data.
+    /// is set if that packet is the last of the stream, of a full send buffer or of the lost
+    /// data.
     pub(in crate::connection) fn wants_imm(&mut self, ends: bool, is_last_of_batch: bool) -> bool {
         let is_forced = ends || self.is_probing_timeout();
         let is_first = !self.is_in_flight();
@@ -21,9 +20,7 @@ impl Connection {
             is_forced,
             is_first,
             has_more,
-            is_blocked: self.is_last_admitted()
-                || self.sender.grant() == SendGrant::Wait
-                || waits_for_batch,
+            is_blocked: self.is_last_admitted() || waits_for_batch,
             ..self.mid_flight_packet()
         };
         if packet.is_blocked {

@@ -18,8 +18,8 @@ impl Connection {
         is_local(&self.recovery, &self.reach)
     }
 
-    /// Returns whether the peer's RTT is as low as on loopback: the minimum RTT is below 250 µs, or
-    /// [`Connection::set_near`] has marked it so.
+    /// Returns whether the peer's RTT is as low as on loopback: the minimum RTT is below 250 µs, or a
+    /// nearby peer is short of buffer space.
     pub fn is_near(&self) -> bool {
         is_near(&self.recovery)
     }

@@ -6,7 +6,7 @@ use super::plan::Plan;
 use super::{ack_within, packet_space};
 use crate::connection::Connection;
 use crate::recovery::Contents;
-use crate::stream::{Next, SendGrant};
+use crate::stream::Next;
 use crate::time::Time;
 use crate::wire::{Batch, Flags, Kind, Offset, len_u64, range_len};
 
@@ -49,19 +49,13 @@ impl Connection {
         packet.offset(range.start.get());
         let fin = self.carries_fin(&range);
         let is_retransmission = plan != Plan::New && range.start < range.end;
-        let ends_quantum = self.sender.grant() == SendGrant::Last
-            && plan == Plan::New
-            && (is_last_of_batch || self.is_last_admitted());
         let ends_repair =
             is_retransmission && !matches!(self.next_in_stream(), Next::Lost | Next::New);
-        let push = ends_quantum || self.sender.is_pushed_at(range.end);
+        let push = self.sender.is_pushed_at(range.end);
         // The writer needs this ACK to continue, and without PSH the peer would wait for more data.
         let ends_buffer =
             range.end == self.sender.end() && (!push || self.sender.buffer().free() == 0);
-        let imm = self.wants_imm(
-            fin || ends_buffer || ends_quantum || ends_repair,
-            is_last_of_batch,
-        );
+        let imm = self.wants_imm(fin || ends_buffer || ends_repair, is_last_of_batch);
         let flags = Flags {
             fin,
             imm,

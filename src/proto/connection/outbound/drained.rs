@@ -11,9 +11,8 @@ use crate::wire::Batch;
 impl Connection {
     /// Stands in for a [`Connection::poll_transmit`] that would return `None`, without a batch.
     /// Returns false if that must be called after all.
-    #[doc(hidden)]
     #[inline]
-    pub fn poll_drained(&mut self, now: Time) -> bool {
+    pub(crate) fn poll_drained(&mut self, now: Time) -> bool {
         !self.has_queued() && self.poll_without_data(now)
     }
 
@@ -33,8 +32,7 @@ impl Connection {
 
     /// Like [`Connection::poll_drained`], but does not repeat the checks that were made for `batch`.
     /// The socket must have accepted all of it, and the connection must have had no input since.
-    #[doc(hidden)]
-    pub fn poll_drained_after(&mut self, now: Time, batch: &Batch) -> bool {
+    pub(crate) fn poll_drained_after(&mut self, now: Time, batch: &Batch) -> bool {
         // Encryption may have asked for a PROBE.
         let is_drained = batch.is_last() && !self.reach.wants_probe();
         if is_drained {

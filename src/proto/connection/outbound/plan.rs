@@ -1,8 +1,8 @@
 //! Chooses what the next packet carries. Retransmissions go before new data.
 
 use crate::connection::Connection;
-use crate::recovery::{Admission, SendClass};
-use crate::stream::{Next, SendGrant, SendHalf};
+use crate::recovery::Admission;
+use crate::stream::{Next, SendHalf};
 use crate::time::{Time, Timer};
 use crate::wire::{Batch, len_u64};
 
@@ -66,8 +66,7 @@ impl Connection {
 
     /// Plans a packet of the stream, or starts the timers of data that the peer's window blocks.
     fn stream_plan(&mut self, now: Time, batch: &Batch) -> Option<Plan> {
-        let is_held =
-            || self.sender.grant() == SendGrant::Wait || (batch.is_empty() && self.is_coalescing());
+        let is_held = || batch.is_empty() && self.is_coalescing();
         match self.next_in_stream() {
             Next::Lost => Some(Plan::Lost),
             Next::Fin => self.fin_plan(),
@@ -115,8 +114,7 @@ impl Connection {
         } else {
             self.unsent().saturating_add(len_u64(self.overhead()))
         };
-        let class = SendClass::Data { waiting };
-        self.recovery.admission(now, size, class)
+        self.recovery.admission(now, size, waiting)
     }
 
     /// Returns whether cwnd and the pacer allow the packet now, and sets the pacing timer if

@@ -18,8 +18,7 @@ impl Connection {
     }
 
     #[inline(always)]
-    #[doc(hidden)]
-    pub fn write_trace(&mut self, _tracer: &mut Tracer) {}
+    pub(crate) fn write_trace(&mut self, _tracer: &mut Tracer) {}
 }
 
 #[cfg(feature = "trace")]

@@ -17,7 +17,7 @@ pub(super) const BATCHES_KEPT: usize = 64;
 
 /// The delivery state when a batch was sent (draft-ietf-ccwg-bbr, "Per-packet (P) state").
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     /// When the batch was sent.
     pub sent_at: Time,
     /// Total bytes delivered by then.
@@ -139,6 +139,7 @@ impl Batches {
     }
 
     /// Returns the bytes of heap memory held.
+    #[cfg(test)]
     pub(super) fn memory(&self) -> usize {
         self.ring.capacity() * size_of::<Snapshot>()
     }

@@ -54,7 +54,7 @@ fn ring_of(first: u64, packets: u64) -> SentPackets {
 fn acknowledge(sent: &mut SentPackets, range: RangeInclusive<u64>) -> Vec<u64> {
     let mut found = Vec::new();
     let range = number(*range.start())..=number(*range.end());
-    sent.acknowledge(range, |n, _| found.push(n.get()));
+    sent.acknowledge(true, range, |n, _| found.push(n.get()));
     found
 }
 
@@ -67,7 +67,7 @@ fn sent_packet_entry_takes_24_bytes() {
 fn ack_returns_the_original_packet_contents() {
     let mut sent = ring_of(0, 50);
     let mut found = Vec::new();
-    sent.acknowledge(number(0)..=number(49), |n, resolved| {
+    sent.acknowledge(true, number(0)..=number(49), |n, resolved| {
         found.push((n, resolved));
     });
     assert_eq!(found.len(), 50);
@@ -137,7 +137,9 @@ fn late_ack_of_lost_packet_is_reported_once() {
     let mut sent = ring_of(0, 3);
     sent.lose_oldest(Time::from_millis(50));
     let mut late = Vec::new();
-    sent.acknowledge(number(0)..=number(0), |_, resolved| late.push(resolved));
+    sent.acknowledge(true, number(0)..=number(0), |_, resolved| {
+        late.push(resolved)
+    });
     assert_eq!(late.len(), 1);
     assert!(late[0].was_lost);
     assert_eq!(late[0].sent, sent_at(0), "the delivery state is kept");
@@ -307,10 +309,14 @@ fn apply(op: &Op, now: Time, sent: &mut SentPackets, model: &mut Model) {
             let high = model.next.saturating_sub(back);
             let range = high.saturating_sub(len)..=high;
             let mut found = Vec::new();
-            sent.acknowledge(number(*range.start())..=number(high), |n, resolved| {
-                assert_eq!(resolved.contents, packet(n.get()).contents);
-                found.push((n.get(), resolved.was_lost));
-            });
+            sent.acknowledge(
+                true,
+                number(*range.start())..=number(high),
+                |n, resolved| {
+                    assert_eq!(resolved.contents, packet(n.get()).contents);
+                    found.push((n.get(), resolved.was_lost));
+                },
+            );
             assert_eq!(found, model.acknowledge(range));
         }
         Op::Lose(count) => {

@@ -9,7 +9,7 @@ use crate::stream::budget::Account;
 /// writer. Measured on loopback, 1 GiB takes 1.69 CPU seconds without a limit, and 1.45 with a
 /// limit of 1 MiB.
 const LOCAL_SEND_MAX: usize = 1 << 20;
-/// The send buffer size while senders are scheduled round-robin: one send quantum (256 KiB), plus a
+/// The send buffer size while the peer schedules its senders: one send quantum (256 KiB), plus a
 /// margin larger than a short message. Without the margin, the buffer would empty and be
 /// reallocated after every quantum.
 const SCHEDULED_SEND_MAX: usize = (256 + 8) << 10;
@@ -36,7 +36,7 @@ impl Sender {
     fn resize(&mut self, demand: Demand, account: &Account, path: SendConditions) {
         let (min, max) = (path.capacity_min, path.capacity_max);
         let grown_to = |wanted: usize| wanted.min(max).max(min).max(self.buffer.capacity());
-        let is_scheduled = self.is_crowded || (self.is_peer_short && min < max);
+        let is_scheduled = self.is_peer_short && min < max;
         let capacity = match demand {
             Demand::Idle => min,
             Demand::Stalemate => grown_to(BLOCKED_SEND_MAX),
@@ -91,22 +91,6 @@ impl Sender {
         if self.snd_una() == self.end() {
             self.resize(Demand::Idle, account, path);
         }
-    }
-
-    /// Starts or ends the driver's round-robin scheduling.
-    pub(crate) fn set_crowded(
-        &mut self,
-        is_crowded: bool,
-        account: &Account,
-        path: SendConditions,
-    ) -> Wake {
-        self.is_crowded = is_crowded;
-        self.tune(account, path);
-        Wake::writer_if(!is_crowded && self.writer_waits)
-    }
-
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.is_crowded
     }
 
     /// Returns twice the congestion window: half for the data in flight, and half for the writer to

@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use serde::{Deserialize, Serialize};
-
 use super::Sender;
 use crate::stream::SendHalf;
 use crate::wire::Offset;
@@ -22,14 +20,6 @@ pub(crate) enum Next {
     /// Only the FIN, which needs no space in that window.
     Fin,
     Nothing,
-}
-
-/// Whether the driver allows new data: freely, for one last batch, or not at all.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum SendGrant {
-    Any,
-    Last,
-    Wait,
 }
 
 impl Sender {
@@ -95,14 +85,6 @@ impl Sender {
     /// Returns the end of the stream while that request is open. Probes carry the offset.
     pub(crate) fn remainder_end(&self) -> Option<Offset> {
         (self.offers_remainder && self.end() > self.limit()).then_some(self.end())
-    }
-
-    pub(crate) fn set_grant(&mut self, grant: SendGrant) {
-        self.grant = grant;
-    }
-
-    pub(crate) fn grant(&self) -> SendGrant {
-        self.grant
     }
 
     /// Returns whether the application has nothing to add at `offset`, so that PSH is due.

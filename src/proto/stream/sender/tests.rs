@@ -199,10 +199,11 @@ fn capacity_follows_the_first_rule_that_applies() {
     assert_eq!(kib_after(&|it| it.tune(&account, local)), 1_024);
     assert_eq!(kib_after(&|it| it.tune(&account, far)), 2_048);
     assert_eq!(kib_after(&|it| it.tune(&account, local)), 2_048);
-    assert_eq!(
-        kib_after(&|it| _ = it.set_crowded(true, &account, far)),
-        264
-    );
+    let tune_for_peer = |it: &mut Sender, is_short, path| {
+        it.is_peer_short = is_short;
+        it.tune(&account, path);
+    };
+    assert_eq!(kib_after(&|it| tune_for_peer(it, true, far)), 264);
     assert_eq!(kib_after(&Sender::wait_for_room), 264);
     assert_eq!(kib_after(&|it| _ = it.on_stalemate(&account, far)), 4_096);
     others.trim(BUDGET / 4 * 3);
@@ -213,7 +214,7 @@ fn capacity_follows_the_first_rule_that_applies() {
         cwnd: 4 << 20,
         ..far
     };
-    let share = kib_after(&|it| _ = it.set_crowded(false, &account, farther));
+    let share = kib_after(&|it| tune_for_peer(it, false, farther));
     assert_eq!(share, 8_192 / 3);
     others.trim(BUDGET);
     assert_eq!(kib_after(&|it| it.tune(&account, far)), 64);
