@@ -62,7 +62,6 @@ mod pacer_lock;
 mod queue;
 mod random;
 mod recording;
-pub mod script;
 mod sockets;
 mod tcp;
 mod trace;

@@ -1,9 +1,9 @@
 //! Runs every packet script in tests/scripts against one endpoint. `AQUEDUCT_SCRIPT=H01` runs only
 //! the scripts whose path contains `H01`.
 
-use std::path::{Path, PathBuf};
+pub(crate) mod runner;
 
-use aqueduct::sim::script;
+use std::path::{Path, PathBuf};
 
 /// Adds the paths of all scripts below a directory to `found`, and sorts it.
 fn scripts(directory: &Path, found: &mut Vec<PathBuf>) {
@@ -35,7 +35,7 @@ fn every_script_passes() {
     {
         let text = std::fs::read_to_string(path).expect("a readable script");
         run_count += 1;
-        match script::run(&text) {
+        match runner::run(&text) {
             Ok(report) => packets += report.injected + report.emitted,
             Err(failure) => {
                 failed += 1;
@@ -46,6 +46,12 @@ fn every_script_passes() {
     println!("{run_count} scripts, {packets} packets, {failed} failed");
     assert!(run_count > 0, "no script is called {wanted}");
     assert_eq!(failed, 0, "some scripts failed");
+}
+
+#[test]
+fn mismatch_is_reported_with_its_line() {
+    let wrong = runner::run("listen\n0.0 < S\n> D 0:1\n").unwrap_err();
+    assert_eq!(wrong.line, 3);
 }
 
 /// Returns true if `name`, in the form `module::function`, is a test in tests/sim.

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use aqueduct::config::Config;
 use aqueduct::congestion::Congestion;
-use aqueduct::sim::{Fate, Link, Loss, apps, script, seeds};
+use aqueduct::sim::{Fate, Link, Loss, apps, seeds};
 use aqueduct::wire::{Body, Kind};
 use aqueduct_testkit::cases;
 
+use crate::scripts::runner;
 use crate::sim::{Pair, ms, secs};
 
 fn path() -> Link {
@@ -423,6 +424,6 @@ fn every_single_bit_flip_is_detected() {
         writeln!(text, "< D 0:100 F I pn 1 ack none flip {bit}\nquiet").expect("a string");
     }
     text.push_str("read = blocked\n< D 0:100 F I pn 1 ack none\n> A up 101\nread 100\n");
-    script::run(&text).unwrap_or_else(|failure| panic!("{failure}"));
+    runner::run(&text).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{bits} flipped bits");
 }

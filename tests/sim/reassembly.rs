@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use aqueduct::sim::script;
+use crate::scripts::runner;
 use aqueduct_testkit::tier;
 
 /// Returns all permutations of `0..count`.
@@ -52,7 +52,7 @@ fn deliver(order: &[usize]) -> usize {
     } else {
         "state ESTABLISHED\n"
     });
-    match script::run(&text) {
+    match runner::run(&text) {
         Ok(report) => report.emitted,
         Err(failure) => panic!("order {order:?}: {failure}\n{text}"),
     }
@@ -138,7 +138,7 @@ fn overlap(ranges: &[(usize, usize)]) {
         writeln!(text, "read {readable}").expect("a string");
     }
     text.push_str("read = blocked\n+0.1 quiet\n");
-    if let Err(failure) = script::run(&text) {
+    if let Err(failure) = runner::run(&text) {
         panic!("{ranges:?}: {failure}\n{text}");
     }
 }
@@ -159,5 +159,5 @@ fn more_gaps_than_ack_ranges_do_not_deadlock() {
     text.push_str("read 6000\nread = blocked\n+1 quiet\n");
     // A packet number below the tracked range counts as a duplicate, even with new data.
     text.push_str("< D 6000:6010 pn 3\nread = blocked\n+0.001 < D 6000:6010 pn 1001\nread 10\n");
-    script::run(&text).unwrap_or_else(|failure| panic!("{failure}"));
+    runner::run(&text).unwrap_or_else(|failure| panic!("{failure}"));
 }

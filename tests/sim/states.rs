@@ -2,7 +2,7 @@
 //! receive window and with several ACK values. The expected results are adapted from RFC 9293
 //! s3.10.7, RFC 5961 and RFC 1337.
 
-use aqueduct::sim::script;
+use crate::scripts::runner;
 
 /// Each connection state, with the packet script that reaches it. The word `BOTH` in a script
 /// stands for the script in the constant [`BOTH`].
@@ -146,7 +146,7 @@ fn required_outcome(
 fn state_after(text: &str, candidates: &[&'static str]) -> Result<&'static str, String> {
     let mut last = String::new();
     for candidate in candidates {
-        match script::run(&format!("{text}state {candidate}\n")) {
+        match runner::run(&format!("{text}state {candidate}\n")) {
             Ok(_) => return Ok(candidate),
             Err(failure) if failure.what.starts_with("state is") => last = failure.what,
             Err(failure) => return Err(failure.to_string()),
@@ -212,7 +212,7 @@ fn check_case(
     let text = format!("{prefix}{ignore}0.4 < {packet}\n");
     if state == "LISTEN" {
         let alive = format!("{text}accepted 0\n");
-        return script::run(&alive)
+        return runner::run(&alive)
             .map(|_| ())
             .unwrap_or_else(|failure| panic!("{failure}\n{text}"));
     }
@@ -230,7 +230,7 @@ fn check_case(
             format!("heed\n> {reply}\n")
         };
         let script = format!("{prefix}{ignore}0.4 < {packet}\n{expected}{ignore}state {right}\n");
-        script::run(&script)
+        runner::run(&script)
             .map(|_| ())
             .unwrap_or_else(|failure| panic!("{state}, {segment}: {failure}\n{script}"));
     }

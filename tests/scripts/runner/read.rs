@@ -3,12 +3,10 @@
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
-use aqueduct_proto::error::ResetCode;
-use aqueduct_proto::wire::{
-    self, Body, Flags, Packet, PacketNumber, PathMessage, ProbeKind, integrity,
-};
+use aqueduct::error::ResetCode;
+use aqueduct::wire::{self, Body, Flags, Packet, PacketNumber, PathMessage, ProbeKind, integrity};
 
-use crate::content;
+use aqueduct::sim::content;
 
 use super::build::{FIRST, OURS, Peer, address};
 use super::notation::Notation;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use aqueduct_proto::config::{Config, EndpointConfig, Keepalive};
-use aqueduct_proto::congestion::Congestion;
-use aqueduct_proto::connection::{Info, Linger, ReadError, WriteError};
-use aqueduct_proto::endpoint::Listening;
-use aqueduct_proto::error::ResetCode;
+use aqueduct::config::{Config, EndpointConfig, Keepalive};
+use aqueduct::congestion::Congestion;
+use aqueduct::connection::{Info, Linger, ReadError, WriteError};
+use aqueduct::endpoint::Listening;
+use aqueduct::error::ResetCode;
 
-use crate::content;
+use aqueduct::sim::content;
 
 use super::build::{OURS, THEIRS, address};
 use super::device::TestConnection;
@@ -238,7 +238,7 @@ fn read_once(connection: &mut TestConnection) -> Result<String, String> {
 
 /// Returns the RFC 9293 name of the connection's state.
 fn state_name(info: &Info) -> String {
-    use aqueduct_proto::connection::TcpState::*;
+    use aqueduct::connection::TcpState::*;
     let name = match info.state {
         SynSent => "SYN_SENT",
         SynReceived => "SYN_RCVD",

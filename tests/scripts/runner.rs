@@ -4,25 +4,16 @@
 //! (`<`), expects a packet (`>`), makes an application call or checks state. An unexpected, missing
 //! or mistimed packet fails the script.
 //!
-//! ```
-//! # mod aqueduct { pub use aqueduct_sim as sim; }
-//! let report = aqueduct::sim::script::run(
-//!     "
-//!     # The peer sends five bytes and a FIN.
-//!     listen
-//!     0.0   < S
-//!           > SA cookie
-//!     0.02  < D 0:5 F cookie
-//!           > A ack 0 up 6
-//!     read 5
-//!     read = eof
-//!     state CLOSE_WAIT
-//!     ",
-//! );
-//! // A mismatch is reported with its line number.
-//! let wrong = aqueduct::sim::script::run("listen\n0.0 < S\n> D 0:1\n").unwrap_err();
-//! assert_eq!(wrong.line, 3);
-//! # let _ = report;
+//! ```text
+//! # The peer sends five bytes and a FIN.
+//! listen
+//! 0.0   < S
+//!       > SA cookie
+//! 0.02  < D 0:5 F cookie
+//!       > A ack 0 up 6
+//! read 5
+//! read = eof
+//! state CLOSE_WAIT
 //! ```
 //!
 //! # Lines
@@ -130,7 +121,7 @@ use std::fmt;
 
 /// A mismatch between a script and the endpoint's behavior.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Failure {
+pub(crate) struct Failure {
     /// The line number in the script, starting at 1.
     pub line: usize,
     /// The text of that line.
@@ -158,7 +149,7 @@ impl std::error::Error for Failure {}
 
 /// The packet counts of a script run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Report {
+pub(crate) struct Report {
     /// Packets that the peer sent.
     pub injected: usize,
     /// Packets that the endpoint sent.
@@ -169,7 +160,7 @@ pub struct Report {
 ///
 /// # Errors
 /// Returns the first line that is invalid or does not match the endpoint's behavior.
-pub fn run(script: &str) -> Result<Report, Failure> {
+pub(crate) fn run(script: &str) -> Result<Report, Failure> {
     let mut player = play::Player::new();
     for (index, text) in script.lines().enumerate() {
         let fail = |what: String, player: &play::Player| Failure {

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use aqueduct_proto::config::{Config, EndpointConfig};
-use aqueduct_proto::connection::{Carrier, Connection, IcmpError};
-use aqueduct_proto::endpoint::{Endpoint, Handle, Listening};
+use aqueduct::config::{Config, EndpointConfig};
+use aqueduct::connection::{Carrier, Connection, IcmpError};
+use aqueduct::endpoint::{Endpoint, Handle, Listening};
+use aqueduct::time::Time;
+use aqueduct::wire::{Batch, Meta, Transport};
 use aqueduct_proto::internal::{Datagrams, Destination, OneSocket, Origin, Room, flush};
-use aqueduct_proto::time::Time;
-use aqueduct_proto::wire::{Batch, Meta, Transport};
 
 /// The start time of a script. It is not zero, so that times before the start can be represented.
 const START: Time = Time::from_millis(1_000);

@@ -1,6 +1,6 @@
 //! Executes the lines of a script against the endpoint under test.
 
-use aqueduct_proto::time::Time;
+use aqueduct::time::Time;
 
 use super::Report;
 use super::build::{Peer, address};
@@ -154,7 +154,7 @@ impl Player {
 
     /// Returns the index of the peer that a packet is addressed to, or 0 for an unknown ID.
     fn receiver(&self, sent: &Sent) -> usize {
-        let dcid = aqueduct_proto::wire::glance(&sent.bytes)
+        let dcid = aqueduct::wire::glance(&sent.bytes)
             .ok()
             .and_then(|glance| glance.dcid);
         self.peers

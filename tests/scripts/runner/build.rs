@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use aqueduct_proto::wire::{
+use aqueduct::wire::{
     AckFields, ConnectionId, Flags, Kind, Offset, Opening, Options, PacketBuilder, PacketNumber,
     Window, integrity,
 };
 
-use crate::content;
+use aqueduct::sim::content;
 
 use super::line::parse_seconds;
 use super::notation::Notation;
@@ -361,7 +361,7 @@ fn parse_hex(text: &str) -> Result<Vec<u8>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aqueduct_proto::wire::{self, Body};
+    use aqueduct::wire::{self, Body};
 
     #[test]
     fn ack_ranges_are_parsed_lowest_first() {
