@@ -259,8 +259,7 @@ impl Routes {
         }
     }
 
-    /// Ends the outage. Candidates stay open, because a server of an earlier release moves to one
-    /// as soon as its PROBE arrives.
+    /// Ends the outage. Candidates stay open, because the server may yet answer on one.
     pub(super) fn end_outage(&mut self) {
         self.outage = None;
         self.slots[self.in_use].wants_probe = false;
