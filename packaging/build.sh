@@ -30,7 +30,7 @@ completions zsh zsh/vendor-completions/_aqueduct
 
 # The program contains the code of its dependencies, so it comes with their licenses.
 documents=$usr/share/doc/aqueduct
-install -Dm 644 -t "$documents" docs/CLI.md docs/SSH.md docs/UPGRADING.md docs/UPGRADING-0.1.0.md
+install -Dm 644 -t "$documents" docs/CLI.md docs/SSH.md docs/UPGRADING.md
 cat LICENSE-MIT LICENSE-APACHE >"$documents/copyright"
 packaging/licenses.sh "$documents" --no-default-features --target $target "${@:2}"
 

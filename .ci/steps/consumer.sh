@@ -107,6 +107,8 @@ command_transfers() {
 # Transfers data with the library and the command, from a git URL (the last commit) and from the
 # output of `cargo package`.
 step_packaging() {
+    # The crates that `aqueduct` re-exports.
+    local crates=(proto net secure sim rpc raft kv chain)
     local packages=(aqueduct "${crates[@]/#/aqueduct-}" aqueduct-{tools,cli}) package commit
     commit=$(git rev-parse HEAD)
     use_scratch

@@ -75,17 +75,16 @@ step_cli_package() {
     timeout 900 tests/shell/cli_package.sh "$scratch" | sed 's/^/= /'
 }
 
-# Compares `aqueduct ssh` with Debian's OpenSSH and a current one, and pairs it with its first release.
+# Compares `aqueduct ssh` with Debian's OpenSSH and a current one, and pairs it with the last release.
 step_ssh_table() {
-    local need old new=target/debug/aqueduct simple='^(streams|rsync|password|proxy line|remote account noisy)$'
+    local need old new simple='^(streams|rsync|password|proxy line|remote account noisy)$'
     export DEBIAN_FRONTEND=noninteractive
     for need in fish:fish nft:nftables openssl:openssl ps:procps rsync:rsync ss:iproute2 sshd:openssh-server tcsh:tcsh zsh:zsh; do
         need_apt "${need%:*}" "${need#*:}"
     done
     table() { timeout 1800 python3 -B tests/shell/cli_ssh_table "$@" | sed 's/^/= /'; }
-    need_programs 05ccb487
-    cargo build --bin aqueduct
-    old=${bin[05ccb487]}/aqueduct
+    need_programs
+    old+=/aqueduct new+=/aqueduct
     table "$old" $new "$simple"
     table $new "$old" "$simple"
     table $new $new

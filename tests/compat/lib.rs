@@ -1,9 +1,5 @@
-//! Compiles only while every public path, signature and trait implementation of each earlier
-//! release still exists.
-#![cfg(target_os = "linux")]
-#![allow(warnings, clippy::all, reason = "generated code that is never run")]
+//! Compiles the Rust blocks of the last release's manual, which `.ci/full released_programs` collects.
 
-include!(env!(
-    "AQUEDUCT_RELEASED_API",
-    "run `.ci/full released_api`, which generates this file"
-));
+#[cfg(doctest)]
+#[doc = include_str!("manual.md")]
+struct Manual;

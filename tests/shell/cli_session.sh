@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Uses the `aqueduct` command between a client and a server, and checks the data that arrives.
 # Prints each exit code and each JSON key with its type, for cli_interop.sh to compare.
-# Usage: tests/shell/cli_session.sh CLIENT SERVER KEY_GENERATOR plaintext|secure short|long
-client=$1 server=$2 keygen=$3 mode=$4 length=$5
+# Usage: tests/shell/cli_session.sh CLIENT SERVER KEY_GENERATOR plaintext|secure
+client=$1 server=$2 keygen=$3 mode=$4
 source "$(dirname "$0")/kv_nodes.sh"
 trap 'fail "line $LINENO, with the client $client and the server $server, $mode"' ERR
 set -E
@@ -181,7 +181,5 @@ stores() {
 files
 resume
 tunnel
-if [ "$length" != short ]; then
-    perf
-    stores
-fi
+perf
+stores
