@@ -26,7 +26,7 @@ pub(crate) struct ClientKeys {
     /// This side's private key
     #[arg(long, value_name = "FILE", requires = "peer")]
     key: Option<PathBuf>,
-    /// Comma-separated files of the server's public keys, or of the output of ssh-keyscan
+    /// Comma-separated files of the server's public keys, or of ssh-keyscan's output for it
     #[arg(long, value_name = "FILES")]
     peer: Vec<PathBuf>,
 }

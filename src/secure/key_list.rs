@@ -10,13 +10,15 @@ use webpki::RawPublicKeyEntity;
 
 use self::entries::{Entry, entries};
 use crate::file::{KeyError, read_text};
-use crate::openssh;
+use crate::openssh::{self, HostKey};
 
 mod entries;
 
 pub(crate) const BEGIN: &str = "-----BEGIN PUBLIC KEY-----";
 pub(crate) const END: &str = "-----END PUBLIC KEY-----";
 const NO_KEY: &str = "the file has no public key";
+const SEVERAL_HOSTS: &str = "the file names several hosts, and any of them could pose as the \
+    server; select one with `ssh-keygen -F HOST`, or list the keys without host names";
 /// The most bad entries that a [`KeyList`] names, so that a wrong file cannot flood a log.
 const SKIPPED_MAX: usize = 1_000;
 
@@ -102,11 +104,11 @@ pub fn parse_public_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<Pee
     KeyList::parse(text, &origin).require_all(origin.as_ref(), NO_KEY)
 }
 
-/// Like [`read_public_keys`], but also takes the Ed25519 keys from the output of `ssh-keyscan`.
-/// Host names are ignored, so every listed host is trusted.
+/// Like [`read_public_keys`], but also takes the Ed25519 keys from the output of `ssh-keyscan` for
+/// one host.
 ///
 /// # Errors
-/// If the file cannot be read, has no usable key, or has a bad entry.
+/// If the file cannot be read, has no usable key, has a bad entry, or names several hosts.
 pub fn read_server_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {
     parse_server_keys(&read_text(path.as_ref())?, path)
 }
@@ -114,17 +116,22 @@ pub fn read_server_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError
 /// Like [`read_server_keys`], but parses a string. `origin` is the file name to show in errors.
 ///
 /// # Errors
-/// If the text has no usable key, or a bad entry.
+/// If the text has no usable key, has a bad entry, or names several hosts.
 pub fn parse_server_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {
+    let (origin, entries) = (origin.as_ref(), Vec::from_iter(entries(text)));
+    let named = Vec::from_iter(entries.iter().filter_map(|it| HostKey::parse(&it.text)));
+    if openssh::has_several_hosts(&named) {
+        return Err(KeyError::invalid(origin, None, SEVERAL_HOSTS));
+    }
     let (mut list, mut if_empty) = (KeyList::default(), NO_KEY);
-    for entry in entries(text) {
-        match openssh::strip_host(&entry.text).map(str::to_owned) {
-            Some(text) if !text.starts_with("ssh-ed25519") => if_empty = "no host key is Ed25519",
-            Some(text) => list.add(&Entry { text, ..entry }, origin.as_ref()),
-            None => list.add(&entry, origin.as_ref()),
+    for entry in entries {
+        match HostKey::parse(&entry.text).map(|it| (it.is_ed25519(), it.key.to_owned())) {
+            Some((false, _)) => if_empty = "no host key is Ed25519",
+            Some((true, text)) => list.add(&Entry { text, ..entry }, origin),
+            None => list.add(&entry, origin),
         }
     }
-    list.require_all(origin.as_ref(), if_empty)
+    list.require_all(origin, if_empty)
 }
 
 fn decode(base64: &str) -> Option<PeerKey> {

@@ -1,5 +1,7 @@
 //! Converts the Ed25519 keys of `ssh-keygen` to the DER forms that TLS uses.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use aqueduct_proto::crypto::PeerKey;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
@@ -20,16 +22,57 @@ pub(crate) fn public_key(line: &str) -> Option<PeerKey> {
     Some(PeerKey::from_der(&der))
 }
 
-/// Returns a line of `ssh-keyscan` without its host name.
-pub(crate) fn strip_host(line: &str) -> Option<&str> {
-    let (host, key) = line.split_once(char::is_whitespace)?;
-    let key = key.trim_start();
-    // Markers and options stand where the host does, and would limit the trust in the key.
-    let is_host = !host.contains(['@', '"']) && !["restrict", "cert-authority"].contains(&host);
-    let has_type = ["ssh-", "ecdsa-", "sk-"]
-        .iter()
-        .any(|it| key.starts_with(it));
-    (is_host && has_type).then_some(key)
+/// A line of `ssh-keyscan` or of `known_hosts`.
+pub(crate) struct HostKey<'a> {
+    host: &'a str,
+    kind: &'a str,
+    base64: &'a str,
+    /// The line without its host.
+    pub(crate) key: &'a str,
+}
+
+impl<'a> HostKey<'a> {
+    pub(crate) fn parse(line: &'a str) -> Option<Self> {
+        let (host, key) = line.split_once(char::is_whitespace)?;
+        let mut fields = key.split_whitespace();
+        let (kind, base64) = (fields.next()?, fields.next().unwrap_or_default());
+        // Markers and options stand where the host does, and would limit the trust in the key.
+        let is_host = !host.contains(['@', '"']) && !["restrict", "cert-authority"].contains(&host);
+        let has_type = ["ssh-", "ecdsa-", "sk-"]
+            .iter()
+            .any(|it| kind.starts_with(it));
+        (is_host && has_type).then(|| HostKey {
+            host,
+            kind,
+            base64,
+            key: key.trim_start(),
+        })
+    }
+
+    pub(crate) fn is_ed25519(&self) -> bool {
+        self.kind.starts_with("ssh-ed25519")
+    }
+
+    fn is_hashed(&self) -> bool {
+        self.host.starts_with('|')
+    }
+}
+
+/// Returns whether a line belongs to another host than the first Ed25519 key does.
+///
+/// Names with that same key are aliases. Hashed names cannot be compared, because each has its own
+/// salt. There, a second key of any one type shows a second host.
+pub(crate) fn has_several_hosts(lines: &[HostKey<'_>]) -> bool {
+    let Some(first) = lines.iter().find(|it| it.is_ed25519()) else {
+        return false;
+    };
+    let aliases = lines.iter().filter(|it| it.base64 == first.base64);
+    let aliases = BTreeSet::from_iter(aliases.map(|it| it.host));
+    let mut keys = BTreeMap::from([(first.kind, first.base64)]);
+    !lines.iter().all(|it| {
+        let is_only_one = *keys.entry(it.kind).or_insert(it.base64) == it.base64;
+        aliases.contains(it.host) || first.is_hashed() && it.is_hashed() && is_only_one
+    })
 }
 
 pub(crate) fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, &'static str> {
@@ -109,7 +152,7 @@ mod tests {
             "a,192.0.2.1",
             "|1|c2FsdA==|aGFzaA==",
         ] {
-            let text = format!("{others}{host} {PUBLIC}");
+            let text = format!("{others}a {PUBLIC}").replace("\na ", &format!("\n{host} "));
             assert_eq!(
                 parse_server_keys(&text, "list").unwrap(),
                 [load(PRIVATE).unwrap()]
@@ -121,5 +164,33 @@ mod tests {
         }
         let error = parse_server_keys(others, "list").unwrap_err();
         assert_eq!(error.to_string(), "list: no host key is Ed25519");
+    }
+
+    #[test]
+    fn server_keys_name_at_most_one_host() {
+        let other = PUBLIC.replace("E7Ff", "E7Fg");
+        for (lines, trusted) in [
+            ("a ONE;b TWO", None),
+            ("a ONE;[a]:2222 TWO", None),
+            ("a,192.0.2.1 ONE;b,192.0.2.1 TWO", None),
+            ("a ssh-rsa AAAA;b ONE", None),
+            ("|1|a ONE;|1|b TWO", None),
+            ("|1|a ONE;b TWO", None),
+            ("|1|a ssh-rsa AAAA;b ONE", None),
+            ("|1|a ssh-rsa AAAA;|1|b ssh-rsa BBBB;|1|c ONE", None),
+            ("|1|a ssh-rsa AAAA;|1|b ecdsa-x BBBB;|1|c ONE", Some(1)),
+            ("a ONE;192.0.2.1 ssh-rsa AAAA;192.0.2.1 ONE", Some(2)),
+            ("a ONE;a TWO", Some(2)),
+            ("ONE;TWO", Some(2)),
+        ] {
+            let text = lines.replace("ONE", PUBLIC).replace("TWO", &other);
+            match parse_server_keys(&text.replace(';', "\n"), "list") {
+                Ok(keys) => assert_eq!(Some(keys.len()), trusted, "{lines}"),
+                Err(error) => assert!(
+                    trusted.is_none() && error.to_string().contains("several hosts"),
+                    "{lines}: {error}"
+                ),
+            }
+        }
     }
 }

@@ -116,6 +116,17 @@ fn peer_takes_the_output_of_ssh_keyscan() {
 }
 
 #[test]
+fn peer_refuses_the_keys_of_several_hosts() {
+    let sandbox = sandbox();
+    let [wanted, other] = ["unknown", "server"].map(|it| ssh_line(&sandbox, it));
+    let known = format!("127.0.0.1 {wanted}\nlab {other}");
+    fs::write(sandbox.path("known"), known).unwrap();
+    let (_server, address) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
+    let sent = sandbox.run(&format!("send known {address} --key client --peer known"));
+    sent.expect(2, "known: the file names several hosts");
+}
+
+#[test]
 fn removed_key_ends_its_transfer() {
     let sandbox = sandbox();
     let (receiver, address) = sandbox.serve(&format!("receive 127.0.0.1:0 --into inbox {SERVER}"));
