@@ -1,5 +1,5 @@
-//! Parses the frames of `aqueduct send`, the messages of `perf`, the requests of `tunnel`, and the
-//! arguments, offers and key exchanges of `ssh`.
+//! Parses the frames and patterns of `aqueduct send`, the messages of `perf`, the requests of
+//! `tunnel`, and the arguments, offers and key exchanges of `ssh`.
 
 #![no_main]
 

@@ -117,4 +117,5 @@ pub fn check_parsers(bytes: &[u8]) {
     tunnel::check_parsers(bytes);
     ssh::check_parsers(bytes);
     perf::check_parsers(bytes);
+    pattern::check_parsers(bytes);
 }

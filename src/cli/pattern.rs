@@ -1,12 +1,13 @@
 //! The patterns of `--exclude` and `--growing`.
 //!
-//! A pattern matches the path at the receiver. If it spells out the path of a source, it also
-//! matches the local path. No other pattern sees the directories above a source.
+//! A pattern matches all that it matches in rsync, or is refused. rsync copies only the contents of
+//! a source like `shop/` or `.`, so a pattern matches the paths within such a source.
 //!
-//! The user has not typed the name of `.` or `..`, so that name excludes neither the source nor all
-//! of its entries. As in rsync, a pattern also matches the path within such a source.
+//! A pattern also matches the path at the receiver, and the local path if it spells out that of a
+//! source. No other pattern sees the directories above a source. The user has not typed the name of
+//! `.` or `..`, so that name excludes neither the source nor all of its entries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{self, Path, PathBuf};
 
 use glob::{MatchOptions, Pattern};
@@ -31,15 +32,22 @@ impl Glob {
     /// directory if it ends with `/`.
     pub(crate) fn parse(text: &str) -> Result<Glob, &'static str> {
         let text = text.replace(path::MAIN_SEPARATOR, "/");
+        if text == "!" || text.starts_with("+ ") || text.starts_with("- ") {
+            return Err("rsync's filter rules are not supported; give only the pattern");
+        }
         let trimmed = text.trim_end_matches('/');
-        let pattern = match trimmed.strip_prefix('/').or(trimmed.strip_prefix("./")) {
-            Some(anchored) => Pattern::new(anchored),
+        let at_receiver = match trimmed.strip_prefix('/').or(trimmed.strip_prefix("./")) {
+            Some(anchored) => compile(anchored)?,
             None if trimmed.is_empty() => return Err("the pattern is empty"),
-            None => Pattern::new(&format!("**/{trimmed}")),
+            None => compile(&format!("**/{trimmed}"))?,
         };
+        // Without a wildcard, rsync takes a backslash literally too.
+        if text.contains('\\') && text.contains(['*', '?', '[']) {
+            return Err("a backslash escapes no wildcard here; write [*], [?] or [[]");
+        }
         Ok(Glob {
             typed: trimmed.into(),
-            at_receiver: pattern.map_err(|error| error.msg)?,
+            at_receiver,
             is_for_directories: trimmed != text,
         })
     }
@@ -50,20 +58,27 @@ impl Glob {
             path::absolute(&self.typed).ok()?,
             path::absolute(source).ok()?,
         );
-        if let Ok(rest) = typed.strip_prefix(&source) {
-            // For the source `/app/app`, the same text names its child at the receiver.
-            let first = self
-                .typed
-                .iter()
-                .find(|it| Path::new(it).file_name().is_some());
-            let is_child = typed == source && source.is_dir() && first == source.file_name();
-            return Pattern::new(rest.to_str()?).ok().filter(|_| !is_child);
+        // A shell's `$PWD` keeps symbolic links, which the process's working directory does not.
+        let real = |it: &Path| self.typed.is_absolute().then(|| it.canonicalize().ok())?;
+        let is_same = |a: &Path, b: &Path| a == b || real(a).is_some_and(|a| Some(a) == real(b));
+        let tops = typed.ancestors().skip(1).filter(|it| is_same(it, &source));
+        if let Some(top) = tops.last() {
+            return compile(typed.strip_prefix(top).ok()?.to_str()?).ok();
         }
-        // A wildcard may stand for a file's name, but never empties a directory that the user named.
-        let name = Pattern::new(typed.file_name()?.to_str()?).ok()?;
-        let is_match = typed.parent() == source.parent()
-            && name.matches(&source.file_name()?.to_string_lossy());
-        (is_match && !source.is_dir()).then(Pattern::default)
+        let (wanted, name) = (typed.iter().next_back()?, source.iter().next_back()?);
+        let is_match = match source.is_dir() {
+            // A wildcard never empties a directory that the user named. For the source `/app/app`,
+            // the same text names its child at the receiver.
+            true => {
+                let mut names = self.typed.iter();
+                wanted == name && names.find(|it| Path::new(it).file_name().is_some()) != Some(name)
+            }
+            false => {
+                let pattern = wanted.to_str().and_then(|it| compile(it).ok());
+                wanted == name || pattern.is_some_and(|it| it.matches(&name.to_string_lossy()))
+            }
+        };
+        (is_match && is_same(typed.parent()?, source.parent()?)).then(Pattern::default)
     }
 
     fn matches(&self, destination: &str, is_source_named: bool) -> bool {
@@ -84,6 +99,7 @@ impl Glob {
                 .iter()
                 .filter_map(|it| Some((it.clone(), self.below(it)?))),
         );
+        let contents = BTreeSet::from_iter(sources.iter().filter(|it| means_contents(it)).cloned());
         Box::new(move |destination, local, is_directory| {
             let is_below = |source: &Path| {
                 let (pattern, rest) = (rests.get(source)?, local.strip_prefix(source).ok()?);
@@ -95,11 +111,55 @@ impl Glob {
             let depth = destination.iter().filter(|it| **it == b'/').count();
             let source = local.ancestors().nth(depth);
             let is_named = source.and_then(Path::file_name).is_some();
+            let destination = String::from_utf8_lossy(destination);
             (is_directory || !self.is_for_directories)
-                && (self.matches(&String::from_utf8_lossy(destination), is_named)
+                && (self.matches(&destination, is_named)
+                    || source.is_some_and(|it| contents.contains(it))
+                        && self.matches(&destination, false)
                     || source.and_then(is_below) == Some(true))
         })
     }
+}
+
+/// Compiles a pattern whose classes have rsync's syntax, in which `[^` negates as `[!` does.
+fn compile(mut text: &str) -> Result<Pattern, &'static str> {
+    let mut translated = String::new();
+    while let Some((before, class)) = text.split_once('[') {
+        let negated = class.strip_prefix(['!', '^']);
+        let class = negated.unwrap_or(class);
+        // A `]` in the first place is a member.
+        let end = class.match_indices(']').find(|it| it.0 > 0);
+        let members;
+        (members, text) = class.split_at(end.map_or(class.len(), |it| it.0));
+        if members.contains("[:") {
+            return Err("named classes are not supported; write a range such as [0-9]");
+        }
+        if has_backward_range(members) {
+            return Err("a range runs backward; write its lower end first");
+        }
+        translated.extend([before, negated.map_or("[", |_| "[!"), members]);
+    }
+    Pattern::new(&(translated + text)).map_err(|error| error.msg)
+}
+
+/// Such a range matches its first end in rsync, and nothing in `glob`.
+fn has_backward_range(members: &str) -> bool {
+    let members = Vec::from_iter(members.chars());
+    let mut rest = &members[..];
+    loop {
+        rest = match rest {
+            [first, '-', last, ..] if first > last => return true,
+            [_, '-', _, rest @ ..] | [_, rest @ ..] => rest,
+            [] => return false,
+        };
+    }
+}
+
+/// Returns whether `source` ends with `/` or `/.`.
+fn means_contents(source: &Path) -> bool {
+    let text = source.to_string_lossy();
+    let text = text.strip_suffix('.').unwrap_or(&text);
+    text.ends_with(path::is_separator)
 }
 
 pub(crate) fn any_of(globs: &[Glob], sources: &[PathBuf]) -> Filter {
@@ -109,4 +169,13 @@ pub(crate) fn any_of(globs: &[Glob], sources: &[PathBuf]) -> Filter {
             .iter()
             .any(|it| it(destination, local, is_directory))
     })
+}
+
+#[cfg(fuzzing)]
+pub(crate) fn check_parsers(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    if let Ok(glob) = Glob::parse(&text) {
+        assert!(!text.starts_with("[[:"));
+        glob.matches("a/b", false);
+    }
 }

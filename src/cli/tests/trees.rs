@@ -297,6 +297,58 @@ fn a_pattern_that_spells_out_a_source_matches_its_local_path() {
 }
 
 #[test]
+fn a_pattern_protects_what_it_does_in_rsync_or_is_refused() {
+    let sandbox = Sandbox::new();
+    let all = ["shop/^", "shop/a", r"shop/b\c", "shop/lib/a"];
+    fs::create_dir_all(sandbox.path("shop/lib")).unwrap();
+    for name in all {
+        fs::write(sandbox.path(name), name).unwrap();
+    }
+    symlink("shop", sandbox.path("link")).unwrap();
+    let (_receiver, address) = sandbox.serve(&format!("{RECEIVE} --into inbox --force"));
+    let send = |directory: &str, sources: &str, pattern: &str| {
+        let script = format!(r#"cd {directory} && exec "$0" "$@" --exclude "{pattern}""#);
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script, PROGRAM]);
+        let line = format!("send {sources} {address} --insecure");
+        sandbox.start_as(shell, &line).finish()
+    };
+    for (directory, sources, pattern, left_out) in [
+        (".", "shop/", "/a", "shop/a"),
+        (".", "shop/.", "/lib/", "shop/lib/a"),
+        (".", "shop/", "/shop/a", "shop/a"),
+        (".", "shop", "/a", ""),
+        (".", "shop", "[^a]", "shop/^"),
+        (".", "shop", "[A-z-0]", "shop/^ shop/a shop/lib/a"),
+        (".", "shop", "[][^]", "shop/^"),
+        (".", "shop", r"b\c", r"shop/b\c"),
+        ("link", ".", "$PWD/a", "shop/a"),
+        ("link", ".", "$PWD/[^a]", "shop/^"),
+        (".", "shop", "$PWD/link/lib", "shop/lib/a"),
+        (".", "shop", "$PWD/link", ""),
+    ] {
+        send(directory, sources, pattern).expect(0, "");
+        let missing = all
+            .iter()
+            .filter(|it| fs::remove_file(sandbox.path("inbox").join(it)).is_err());
+        assert_eq!(
+            Vec::from_iter(missing.copied()).join(" "),
+            left_out,
+            "{sources} {pattern}"
+        );
+    }
+    for source in ["a", "lib"] {
+        send("link", source, &format!("$PWD/{source}")).expect(0, "is not sent");
+    }
+    for pattern in ["[[:digit:]]", "[^a[:upper:]]", r"\[a\]", r"a\*", "[z-a]"] {
+        send(".", "shop", pattern).expect(2, "; write ");
+    }
+    for pattern in ["+ a", "!"] {
+        send(".", "shop", pattern).expect(2, "filter rules");
+    }
+}
+
+#[test]
 fn no_source_is_excluded_in_silence() {
     let sandbox = Sandbox::new();
     fs::create_dir_all(sandbox.path("shop/shop")).unwrap();
