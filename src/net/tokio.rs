@@ -65,6 +65,8 @@ mod readiness;
 mod socket;
 mod split;
 mod stream;
+#[cfg(feature = "hyper")]
+mod tls_check;
 #[cfg(feature = "tonic")]
 mod tonic;
 
@@ -83,6 +85,8 @@ pub use split::{ReadHalf, WriteHalf};
 pub use stream::Stream;
 #[cfg(feature = "tonic")]
 pub use tonic::{Incoming, WithPeerInfo};
+#[cfg(feature = "hyper")]
+pub(crate) use {hyper::tls_check, tls_check::TlsCheck};
 
 /// The halves of a stream, at the paths that they have in `tokio::net::tcp`.
 pub mod tcp {

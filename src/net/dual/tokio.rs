@@ -28,7 +28,7 @@ mod stream;
 mod tonic;
 
 #[cfg(feature = "hyper")]
-pub use hyper::Connector;
+pub use hyper::{Connector, ConnectorStream};
 pub use listener::Listener;
 pub use stream::{OwnedReadHalf, OwnedWriteHalf, ReadHalf, Stream, WriteHalf};
 #[cfg(feature = "tonic")]

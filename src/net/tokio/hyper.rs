@@ -14,6 +14,7 @@ use hyper_util::rt::TokioIo;
 use tower_service::Service;
 
 use super::Stream;
+use super::tls_check::TlsCheck;
 
 /// The schemes that ask for TLS, alone or as a part of one like `grpc+tls`.
 const TLS_SCHEMES: [&str; 5] = ["https", "wss", "grpcs", "tls", "ssl"];
@@ -50,11 +51,9 @@ impl Connector {
         }
     }
 
-    /// Accepts URIs that ask for TLS. Use this only inside a TLS connector, such as that of
-    /// `hyper-rustls`.
-    ///
-    /// **Do not pass the result directly to tonic's `Channel::connect` or `Channel::new`.** They
-    /// skip tonic's TLS, so nothing would encrypt the requests.
+    /// Accepts URIs that ask for TLS, for use inside a TLS connector such as that of
+    /// `hyper-rustls`. If such a stream does not begin with a TLS handshake, the write fails with
+    /// `InvalidInput` and sends nothing.
     #[must_use]
     pub fn within_tls(mut self) -> Self {
         self.is_within_tls = true;
@@ -67,7 +66,9 @@ impl Connector {
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let Some(config) = verifying else {
             let (to, config) = self.target(uri)?;
-            return Stream::connect_shared(to, config).await;
+            let mut stream = Stream::connect_shared(to, config).await?;
+            stream.tls_check = tls_check(uri);
+            return Ok(stream);
         };
         let mut stream = Stream::connect_shared((host, port), config.into()).await?;
         // An outer TLS connector negotiates the protocol itself.
@@ -127,6 +128,10 @@ fn destination(uri: &Uri) -> io::Result<(&str, u16)> {
     Ok((host, uri.port_u16().unwrap_or(default_port)))
 }
 
+pub(crate) fn tls_check(uri: &Uri) -> TlsCheck {
+    TlsCheck::new(asks_for_tls(uri))
+}
+
 fn asks_for_tls(uri: &Uri) -> bool {
     let mut parts = uri.scheme_str().unwrap_or("").split('+');
     parts.any(|part| TLS_SCHEMES.iter().any(|it| it.eq_ignore_ascii_case(part)))
@@ -143,7 +148,57 @@ impl Connection for Stream {
 
 #[cfg(test)]
 mod tests {
+    use std::io::IoSlice;
+
+    use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
     use super::*;
+    use crate::dual;
+
+    /// Writes `pieces` through `connector`. Returns how many were refused, and what has arrived.
+    async fn send<S: AsyncWrite + Unpin>(
+        mut connector: impl Service<Uri, Response = TokioIo<S>, Error = io::Error>,
+        (scheme, listener): (&str, &dual::tokio::Listener),
+        pieces: &[&[u8]],
+    ) -> (usize, Vec<u8>) {
+        let uri = format!("{scheme}://{}", listener.local_addr().unwrap());
+        let io = connector.call(uri.parse().unwrap()).await.unwrap();
+        let (mut stream, mut refused, mut got) = (io.into_inner(), 0, Vec::new());
+        for piece in pieces {
+            let written = match piece.len() % 2 {
+                0 => stream.write(piece).await,
+                _ => {
+                    stream
+                        .write_vectored(&[&[], *piece].map(IoSlice::new))
+                        .await
+                }
+            };
+            refused += usize::from(written.is_err_and(|it| it.to_string().contains("needs TLS")));
+        }
+        stream.shutdown().await.unwrap();
+        let mut server = listener.accept().await.unwrap().0;
+        server.read_to_end(&mut got).await.unwrap();
+        (refused, got)
+    }
+
+    #[tokio::test]
+    async fn within_tls_sends_no_plaintext_to_a_uri_that_asks_for_tls() {
+        let cases: [(_, &[&[u8]], _, &[u8]); 5] = [
+            ("https", &[b"GET ", b"PRI *"], 2, b""),
+            ("grpcs", &[b"\x16", b"secret"], 1, b"\x16"),
+            ("https", &[b"\x16\x03\x01", b"any"], 0, b"\x16\x03\x01any"),
+            ("https", &[b"", b"\x16", b"\x03a", b"ny"], 0, b"\x16\x03any"),
+            ("http", &[b"GET "], 0, b"GET "),
+        ];
+        let listener = dual::tokio::Listener::bind("127.0.0.1:0").await.unwrap();
+        for (scheme, pieces, refused, arrived) in cases {
+            let (to, expected) = ((scheme, &listener), (refused, arrived.to_vec()));
+            let connector = Connector::default().within_tls();
+            assert_eq!(send(connector, to, pieces).await, expected);
+            let connector = dual::tokio::Connector::default().within_tls();
+            assert_eq!(send(connector, to, pieces).await, expected);
+        }
+    }
 
     #[test]
     fn https_uri_is_rejected_without_tls() {

@@ -61,6 +61,8 @@ pub struct Stream {
     /// Whether a connector has negotiated HTTP/2 for this stream.
     #[cfg(feature = "hyper")]
     pub(super) is_http2: bool,
+    #[cfg(feature = "hyper")]
+    pub(super) tls_check: super::tls_check::TlsCheck,
 }
 
 impl Stream {
@@ -139,6 +141,8 @@ impl Stream {
             write: Direction::new(true),
             #[cfg(feature = "hyper")]
             is_http2: false,
+            #[cfg(feature = "hyper")]
+            tls_check: super::tls_check::TlsCheck::default(),
         }
     }
 
@@ -446,7 +450,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_write_in(cx, buf)
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
     }
 
     fn poll_write_vectored(
@@ -454,6 +458,14 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        #[cfg(feature = "hyper")]
+        {
+            let mut check = self.tls_check;
+            let polled = check.poll_write(bufs, || self.poll_write_vectored_in(cx, bufs));
+            self.get_mut().tls_check = check;
+            polled
+        }
+        #[cfg(not(feature = "hyper"))]
         self.poll_write_vectored_in(cx, bufs)
     }
 

@@ -1,6 +1,7 @@
 //! Lets hyper clients connect over either protocol.
 
-use std::io;
+use std::io::{self, IoSlice};
+use std::ops::Deref;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -8,9 +9,11 @@ use aqueduct_proto::config::Config;
 use http::Uri;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tower_service::Service;
 
 use super::Stream;
+use crate::tokio::{TlsCheck, tls_check};
 
 /// Like [`crate::tokio::Connector`], but it also reaches servers that have only TCP.
 #[derive(Clone, Debug, Default)]
@@ -22,11 +25,9 @@ impl Connector {
         Connector(crate::tokio::Connector::new(config))
     }
 
-    /// Accepts URIs that ask for TLS. Use this only inside a TLS connector, such as that of
-    /// `hyper-rustls`.
-    ///
-    /// **Do not pass the result directly to tonic's `Channel::connect` or `Channel::new`.** They
-    /// skip tonic's TLS, so nothing would encrypt the requests.
+    /// Accepts URIs that ask for TLS, for use inside a TLS connector such as that of
+    /// `hyper-rustls`. If such a stream does not begin with a TLS handshake, the write fails with
+    /// `InvalidInput` and sends nothing.
     #[must_use]
     pub fn within_tls(self) -> Self {
         Connector(self.0.within_tls())
@@ -34,9 +35,9 @@ impl Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Stream>;
+    type Response = TokioIo<ConnectorStream>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Stream>>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 
     fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -46,7 +47,8 @@ impl Service<Uri> for Connector {
         let connector = self.0.clone();
         Box::pin(async move {
             let (to, config) = connector.target(&uri)?;
-            Stream::connect_with(to, &config).await.map(TokioIo::new)
+            let stream = Stream::connect_with(to, &config).await?;
+            Ok(TokioIo::new(ConnectorStream(stream, tls_check(&uri))))
         })
     }
 }
@@ -54,5 +56,64 @@ impl Service<Uri> for Connector {
 impl Connection for Stream {
     fn connected(&self) -> Connected {
         either!(self, inner => inner.connected())
+    }
+}
+
+/// The [`Stream`] that a [`Connector`] returns, with the check of [`Connector::within_tls`].
+#[derive(Debug)]
+pub struct ConnectorStream(Stream, TlsCheck);
+
+impl Deref for ConnectorStream {
+    type Target = Stream;
+
+    fn deref(&self) -> &Stream {
+        &self.0
+    }
+}
+
+impl Connection for ConnectorStream {
+    fn connected(&self) -> Connected {
+        self.0.connected()
+    }
+}
+
+impl AsyncRead for ConnectorStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for ConnectorStream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let ConnectorStream(stream, check) = self.get_mut();
+        check.poll_write(bufs, || Pin::new(stream).poll_write_vectored(cx, bufs))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }
