@@ -5,6 +5,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
+use aqueduct::tokio::resolvable;
 use tokio::net::{TcpListener, TcpSocket};
 
 use crate::error::{Error, log};
@@ -32,7 +33,7 @@ pub(crate) struct ListenAddress(Vec<SocketAddr>);
 impl ListenAddress {
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         let mut addresses = Vec::new();
-        for address in text.to_socket_addrs().into_iter().flatten() {
+        for address in resolvable(text).to_socket_addrs().into_iter().flatten() {
             if !addresses.contains(&address) {
                 addresses.push(address);
             }

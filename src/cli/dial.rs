@@ -5,6 +5,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct::tokio::resolvable;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -78,7 +79,7 @@ impl Name {
         let (name, began) = (self.clone(), Instant::now());
         self.state.send_modify(|it| it.running_since = Some(began));
         let started = crate::threads::spawn(move || {
-            let found = name.text.to_socket_addrs().map(Vec::from_iter);
+            let found = resolvable(&name.text).to_socket_addrs().map(Vec::from_iter);
             name.state.send_modify(|it| it.finish(&name.text, found));
         });
         if let Err(error) = started {

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aqueduct::tokio::resolvable;
 use glob::MatchOptions;
 
 use crate::address::{ListenAddress, host_and_port};
@@ -140,7 +141,7 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
             "warning: {path} is not sent, because --exclude matches it"
         ));
     }
-    let addresses = resolve(&to)?;
+    let addresses = resolve(&resolvable(&to))?;
     let sender = Sender {
         interrupt: interrupt()?,
         terminal: Terminal::default(),

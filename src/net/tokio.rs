@@ -76,7 +76,7 @@ pub use endpoint::Endpoint;
 #[cfg(feature = "hyper")]
 pub use hyper::Connector;
 pub use listener::Listener;
-pub use lookup::lookup_host;
+pub use lookup::{lookup_host, resolvable};
 pub use owned::{OwnedReadHalf, OwnedWriteHalf, ReuniteError};
 #[cfg(any(feature = "axum", feature = "tonic"))]
 pub use peer_info::PeerInfo;

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::path::PathBuf;
 
 use aqueduct::Config;
-use aqueduct::tokio::Endpoint;
+use aqueduct::tokio::{Endpoint, resolvable};
 use aqueduct_secure::{
     KeyError, PeerKey, PrivateKey, TrustList, read_public_keys, read_server_keys,
 };
@@ -115,7 +115,7 @@ impl NodeKeys {
             });
         }
         let builder = Endpoint::builder().config(config);
-        let endpoint = Endpoint::bind_with(listen, builder).await;
+        let endpoint = Endpoint::bind_with(&*resolvable(listen), builder).await;
         let endpoint = endpoint.map_err(|error| format!("cannot listen on {listen}: {error}"))?;
         if self.key.is_some() {
             crate::logging::show_events();

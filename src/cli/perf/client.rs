@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use aqueduct::tokio::resolvable;
 use aqueduct::{CloseReason, Endpoint, EndpointBuilder, Stream};
 
 use super::diagnosis;
@@ -46,7 +47,7 @@ pub(super) fn measure(
     builder: EndpointBuilder,
     report: &mut Report,
 ) -> Result<(), Error> {
-    let addresses = resolve(plan.server)?;
+    let addresses = resolve(&resolvable(plan.server))?;
     let connected = connect(&addresses, &builder);
     let (mut client, stream) = match connected {
         Ok(connected) => connected,

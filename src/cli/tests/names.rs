@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-use crate::namespace::{enter, set_addresses, set_firewall};
+use crate::namespace::{add_address, enter, set_addresses, set_firewall};
 use crate::process::{CLIENT, SERVER, Sandbox};
 use crate::tunnel::{open_through, pass};
 
@@ -98,6 +98,28 @@ fn listeners_serve_every_address_of_their_name() {
     let _taken = UdpSocket::bind("127.0.0.1:4000").unwrap();
     let refused = sandbox.run("receive server.test:4000 --into inbox --insecure");
     refused.expect(1, "cannot listen on 127.0.0.1:4000");
+}
+
+#[test]
+fn an_address_may_name_its_zone() {
+    if !enter() {
+        return;
+    }
+    add_address("fe80::1/64");
+    let (sandbox, target) = (Sandbox::new(), TcpListener::bind("[::]:80").unwrap());
+    let zoned = |line: &str| format!("{line} --insecure").replace("HOST", "[fe80::1%lo]");
+    let [_tunnel, _receiver, perf, client] = [
+        "tunnel serve HOST:4000 --to HOST:80",
+        "receive HOST:4001 --into inbox --http HOST:81",
+        "perf serve HOST:4002",
+        "tunnel connect HOST:4000 --listen HOST:4003",
+    ]
+    .map(|it| sandbox.serve(&zoned(it)));
+    open_through(client.1, &target);
+    let sent = sandbox.run(&zoned("send client.pub HOST:4001"));
+    sent.expect(0, "1 file");
+    let _client = sandbox.start(&zoned("perf connect HOST:4002 --rate 1"));
+    perf.0.wait_for("measuring");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Name resolution, with or without a tokio runtime.
 
+use std::borrow::Cow;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -48,6 +49,23 @@ pub async fn lookup_host<A: ToSocketAddrs>(
         without_signals(|| lookup.as_mut().poll(cx))
     })
     .await
+}
+
+/// Returns `HOST:PORT` in a form that `ToSocketAddrs` resolves, for the other aqueduct crates.
+///
+/// Within brackets, `std` accepts only a numeric zone (RFC 4007 s11). It passes any other host to
+/// the system's resolver, which knows the interface in `fe80::1%eth0`, but accepts no brackets.
+#[doc(hidden)]
+pub fn resolvable(address: &str) -> Cow<'_, str> {
+    match address
+        .strip_prefix('[')
+        .and_then(|it| it.rsplit_once("]:"))
+    {
+        Some((host, port)) if host.contains('%') && address.parse::<SocketAddr>().is_err() => {
+            format!("{host}:{port}").into()
+        }
+        _ => address.into(),
+    }
 }
 
 /// A runtime without I/O or timers, used only for its blocking pool. Dropping it does not wait for
