@@ -1,6 +1,7 @@
 //! Splits ssh's command line as ssh does, and quotes words for a remote shell.
 
 use std::ffi::{OsStr, OsString};
+use std::net::Ipv6Addr;
 
 /// The options of ssh(1) that take a value.
 const WITH_VALUE: &[u8] = b"BbcDEeFIiJLlmOoPpQRSWw";
@@ -51,6 +52,21 @@ impl Arguments {
     /// Adds a `-o` option, which takes precedence over the others.
     pub(super) fn set(&mut self, setting: &str) {
         self.options.insert(0, (b'o', Some(setting.into())));
+    }
+
+    /// Doubles the `%` in `-o HostName=fe80::1%eth0`. The calling ssh has put that address in place
+    /// of `%h`, and the next one would take its zone for a token.
+    pub(super) fn escape_zone(&mut self) {
+        let escaped = |setting: &OsStr| {
+            let (name, host) = setting.to_str()?.split_once('=')?;
+            let (ip, zone) = host.split_once('%')?;
+            let has_zone = ip.parse::<Ipv6Addr>().is_ok() && !zone.contains('%');
+            (has_zone && name.eq_ignore_ascii_case("HostName"))
+                .then(|| format!("{name}={ip}%%{zone}").into())
+        };
+        for (_, value) in self.options.iter_mut().filter(|it| it.0 == b'o') {
+            *value = value.as_deref().and_then(escaped).or(value.take());
+        }
     }
 
     pub(super) fn words(&self) -> Vec<OsString> {

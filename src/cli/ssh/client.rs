@@ -20,7 +20,7 @@ use super::{block_on, proxy};
 use crate::error::{Code, Error};
 
 /// The options with which ssh opens no connection.
-const OFFLINE: &[u8] = b"GOQV";
+const OFFLINE: &[u8] = b"GOQVZ";
 
 /// Runs `aqueduct ssh`.
 pub(super) fn run(flags: Flags, mut words: Vec<OsString>) -> Result<(), Error> {
@@ -73,6 +73,8 @@ pub(super) fn run_as_proxy(flags: Flags, mut words: Vec<OsString>) -> Result<(),
     let usage = || Error::new(Code::Usage, "--stdio takes a host, and no command");
     let arguments = Arguments::parse(&words).filter(|it| it.command.is_empty());
     let mut arguments = arguments.ok_or_else(usage)?;
+    arguments.escape_zone();
+    words = arguments.words();
     // The host's ProxyCommand is this process.
     let settings = query(&mut words, &mut arguments, |_| true).map_err(query_error)?;
     block_on(proxy::run(&Plan::new(flags, &arguments, settings)))

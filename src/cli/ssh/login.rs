@@ -9,6 +9,8 @@ use std::process::Stdio;
 use aqueduct_secure::PeerKey;
 #[cfg(unix)]
 use nix::sys::signal::{Signal, kill};
+#[cfg(unix)]
+use nix::unistd::Pid;
 use tokio::io::AsyncRead;
 use tokio::process::{Child, Command};
 
@@ -47,6 +49,10 @@ const SHARED: [&str; 14] = [
     "StrictHostKeyChecking",
     "UserKnownHostsFile",
 ];
+
+/// The most processes that are searched for children, in case a helper keeps starting new ones.
+#[cfg(unix)]
+const HELPERS_MAX: usize = 64;
 
 /// An ssh that runs the server, and is ended when this is dropped. It has output as soon as it has
 /// logged in, and none before.
@@ -106,10 +112,10 @@ impl Login {
 impl Drop for Login {
     fn drop(&mut self) {
         let Some(id) = self.ssh.id() else { return };
-        let _ = kill(
-            nix::unistd::Pid::from_raw(id.cast_signed()),
-            Signal::SIGTERM,
-        );
+        // Its helpers, such as an `SSH_ASKPASS` dialog, have inherited the blocked signals.
+        for process in with_descendants(Pid::from_raw(id.cast_signed())) {
+            let _ = kill(process, Signal::SIGTERM);
+        }
         for _ in 0..200 {
             let Ok(None) = self.ssh.try_wait() else {
                 return;
@@ -117,6 +123,30 @@ impl Drop for Login {
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
     }
+}
+
+/// Returns `root` and the processes below it, each before its children.
+#[cfg(unix)]
+fn with_descendants(root: Pid) -> Vec<Pid> {
+    let (mut found, mut visited) = (vec![root], 0);
+    while let Some(id) = found.get(visited).filter(|_| visited < HELPERS_MAX) {
+        let children = std::fs::read(format!("/proc/{id}/task/{id}/children")).or_else(|_| {
+            let mut pgrep = std::process::Command::new("pgrep");
+            pgrep
+                .args(["-P", &id.to_string()])
+                .output()
+                .map(|it| it.stdout)
+        });
+        let children = String::from_utf8(children.unwrap_or_default()).unwrap_or_default();
+        found.extend(
+            children
+                .split_whitespace()
+                .flat_map(str::parse)
+                .map(Pid::from_raw),
+        );
+        visited += 1;
+    }
+    found
 }
 
 fn options(plan: &Plan) -> Vec<OsString> {

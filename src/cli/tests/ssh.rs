@@ -1,18 +1,21 @@
-//! `aqueduct ssh --stdio`, with a script in place of ssh. `tests/shell/cli_ssh.sh` uses real ones.
+//! `aqueduct ssh`, with a script in place of ssh. `tests/shell/cli_ssh.sh` uses real ones.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
 use std::thread;
 
-use crate::process::{Output, PROGRAM, Sandbox};
+use crate::process::{Output, PROGRAM, Process, Sandbox};
 
 /// Reports its settings, or runs its last argument after a banner.
 const SSH: &str = r#"#!/bin/sh
+case "$*" in *HostName=*:1%%%*|*HostName=*:1%[!%]*) echo unknown key >&2; exit 255; esac
+[ "$1" != -Z ] || exec echo keys
 [ "$1" != -G ] || exec printf 'hostname 127.0.0.1\nport %s\n' "$DIRECT"
 case "$*" in *"-l refused"*) echo denied >&2; exit 255; esac
+case "$*" in *"-l asked"*) sh -c '(echo open; sleep 20; echo still open) >dialog; :'; exit 255; esac
 for command; do :; done
 echo banner >&2; printf 'noise\377'
 SSH_CONNECTION="127.0.0.1 1 127.0.0.1 $LOCAL" exec sh -c "$command"
@@ -36,7 +39,15 @@ fn run(flags: &str) -> Output {
 }
 
 fn run_with(greeting: &'static str, flags: &str) -> Output {
-    let (sandbox, mut command) = (Sandbox::new(), Command::new(PROGRAM));
+    let sandbox = Sandbox::new();
+    let mut process = start(&sandbox, greeting, &format!("--stdio {flags}"));
+    // A process that fails may have ended already.
+    let _ = process.child.stdin.take().unwrap().write_all(b" echo");
+    process.finish()
+}
+
+fn start(sandbox: &Sandbox, greeting: &'static str, flags: &str) -> Process {
+    let mut command = Command::new(PROGRAM);
     fs::write(sandbox.path("ssh"), SSH).unwrap();
     fs::set_permissions(sandbox.path("ssh"), PermissionsExt::from_mode(0o755)).unwrap();
     symlink(PROGRAM, sandbox.path(REMOTE)).unwrap();
@@ -50,10 +61,7 @@ fn run_with(greeting: &'static str, flags: &str) -> Output {
         format!("{}:/bin:/usr/bin", sandbox.path("").display()),
     );
     command.envs([("DIRECT", sshd("direct")), ("LOCAL", sshd(greeting))]);
-    let mut process = sandbox.start_as(command, &format!("ssh --stdio {flags} host"));
-    // A process that fails may have ended already.
-    let _ = process.child.stdin.take().unwrap().write_all(b" echo");
-    process.finish()
+    sandbox.start_as(command, &format!("ssh {flags} host"))
 }
 
 #[test]
@@ -94,4 +102,37 @@ fn the_caller_gets_tcp_if_sshd_refuses_its_own_host() {
 fn the_caller_may_log_in_where_its_proxy_cannot() {
     assert_eq!(run("-l refused").expect(0, "denied"), "direct echo");
     assert_eq!(run("--no-fallback -l refused").expect(255, "denied"), "");
+}
+
+#[test]
+fn a_host_name_may_have_a_zone() {
+    for host in ["fe80::1%eth0", "fe80::1%%eth0"] {
+        let output = run(&format!("--no-fallback -o HostName={host}"));
+        assert_eq!(output.expect(0, ""), "SSH-tunnel echo");
+    }
+}
+
+#[test]
+fn listing_the_keys_opens_no_tunnel() {
+    let sandbox = Sandbox::new();
+    let listing = start(&sandbox, "", "--no-fallback --remote-path missing -Z");
+    assert_eq!(listing.finish().expect(0, ""), "keys\n");
+}
+
+#[test]
+fn an_interrupt_ends_the_dialog_of_the_first_login() {
+    let sandbox = Sandbox::new();
+    let dialog = sandbox.path("dialog");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&dialog)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let client = start(&sandbox, "", "-l asked");
+    let mut lines = BufReader::new(fs::File::open(dialog).unwrap()).lines();
+    assert_eq!(lines.next().unwrap().unwrap(), "open");
+    client.signal("INT");
+    assert_eq!(lines.next().transpose().unwrap(), None);
 }
