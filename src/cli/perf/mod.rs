@@ -79,7 +79,7 @@ pub(crate) struct Options {
 /// This side's buffers for aqueduct.
 #[derive(clap::Args)]
 pub(crate) struct Buffers {
-    /// A fixed window for the data that this side receives, such as 64KiB [default: grows to 32MiB]
+    /// A fixed window for the data that this side receives, such as 64KiB [default: grows to 64MiB]
     #[arg(long, value_name = "SIZE", value_parser = buffer)]
     window: Option<u32>,
     /// The UDP socket buffer to request [default: 8MiB]
