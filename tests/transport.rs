@@ -4,7 +4,7 @@
 
 mod congestion;
 mod example_programs;
-// Only Unix has an exit handler. The command's tests cover the `ExitGuard` that Windows needs.
+// These tests need `fork` and signals. `conformance` tests the exit on every platform.
 #[cfg(unix)]
 mod exit;
 mod scripts;

@@ -58,6 +58,9 @@ step_windows() {
     { timeout 900 cargo test --test cli control_tcp || true; } | grep -o '0 passed; 2 failed'
     # Wine may keep the TCP connections of a killed process open. The exchange kills a native server.
     platform_tests --skip={control_tcp,blocked_stderr_stalls,stalled_connection_blocks,a_killed_server}
+    # Without cargo, the linker would not find the import libraries that winapi bundles.
+    WINAPI_NO_BUNDLED_LIBRARIES=1 cargo build -p aqueduct
+    tests/shell/windows_exit.sh "target/$CARGO_BUILD_TARGET/debug" $wine
     # Its server opens the sockets, so it must start again in the namespace of the test.
     wineserver -k && wineserver -w
     with_native $wine "$root/target/$CARGO_BUILD_TARGET/debug/aqueduct.exe"

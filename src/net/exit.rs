@@ -1,7 +1,7 @@
 //! Delivers written data before the process exits.
 
 mod flush;
-#[cfg(all(unix, not(model)))]
+#[cfg(all(any(unix, windows), not(model)))]
 mod hook;
 #[cfg(all(unix, not(model)))]
 mod signals;
@@ -61,9 +61,9 @@ pub fn set_exit_drain(timeout: Duration) {
 
 /// Closes every stream and listener of the process when dropped, and delivers their written data.
 ///
-/// On Unix, the same happens automatically when `main` returns or panics, or any thread calls
-/// `std::process::exit`. **Windows** stops the library's threads before exit handlers run, so a
-/// program for Windows must create this guard at the start of `main`.
+/// The same happens automatically when `main` returns or panics, and on Unix also when any thread
+/// calls `std::process::exit`. On Windows, drop a guard before `process::exit`, at the end of a
+/// DLL's work, or in a program that is built with Rust older than 1.90.
 ///
 /// A peer buffers up to 4 MiB beyond its window for an exiting process, so the exit seldom waits
 /// for the peer's application. If more data remains, the exit waits as long as a peer acknowledges
@@ -105,7 +105,7 @@ impl Drop for ExitGuard {
 
 /// Makes a normal exit of this process deliver written data, where the system allows it.
 pub(super) fn drain_at_exit() {
-    #[cfg(all(unix, not(model)))]
+    #[cfg(all(any(unix, windows), not(model)))]
     hook::install();
 }
 

@@ -3,10 +3,12 @@
 //! They cover basic I/O, ping-pong, racing readers and writers, read and write timeouts, past,
 //! present and future deadlines, closing during a timed wait, and concurrent use of all methods.
 //! These are the usual conformance cases for network stacks. None of them asserts on elapsed time.
+//! `exit` adds the delivery at process exit, because this suite runs on every platform.
 #![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 mod asynchronous;
 mod blocking;
+mod exit;
 
 /// The number of bytes in the bidirectional transfer test. It exceeds the send and receive buffers.
 const BASIC: usize = 8 << 20;

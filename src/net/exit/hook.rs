@@ -4,6 +4,9 @@
 //! handler only wakes that thread, and waits as long as heartbeats arrive (see `watchdog.rs`). The
 //! thread is started in advance, because some versions of `std` cannot start one in an exit
 //! handler.
+//!
+//! Windows runs the handler with the threads alive only after `main` has returned. Otherwise there
+//! is nothing that it could wait for, and it must not delay the exit.
 
 use std::panic::catch_unwind;
 use std::process;
@@ -11,6 +14,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Mutex, Once};
 
+use socket2::{Domain, Socket, Type};
 use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::flush::{Timeouts, close_and_deliver};
@@ -37,6 +41,11 @@ pub(super) fn install() {
     if is_installed() {
         return;
     }
+    // A DLL's handlers run under the loader lock, for which the threads of a flush would wait.
+    #[cfg(windows)]
+    if process_path::get_dylib_path() != process_path::get_executable_path() {
+        return OWNER.store(id, Ordering::Release);
+    }
     let (sender, receiver) = mpsc::channel();
     let helper = runtime::spawn("aqueduct-exit".into(), move || {
         if let Ok(timeouts) = receiver.recv() {
@@ -59,7 +68,7 @@ pub(super) fn install() {
 }
 
 extern "C" fn run() {
-    if OWNER.load(Ordering::Relaxed) != process::id() {
+    if OWNER.load(Ordering::Relaxed) != process::id() || cfg!(windows) && is_torn_down() {
         return;
     }
     let is_panicking = std::thread::panicking();
@@ -73,6 +82,17 @@ extern "C" fn run() {
     } else if !is_panicking {
         flush(timeouts);
     }
+}
+
+/// Returns whether Windows has taken away the threads or the sockets.
+///
+/// `ExitProcess` ends all other threads before any handler runs, and lets no new one start. Before
+/// Rust 1.90, `std` calls `WSACleanup` when `main` returns.
+fn is_torn_down() -> bool {
+    const WSANOTINITIALISED: i32 = 10_093;
+    runtime::spawn("aqueduct-exit".into(), || {}).is_err()
+        || Socket::new(Domain::IPV4, Type::DGRAM, None)
+            .is_err_and(|it| it.raw_os_error() == Some(WSANOTINITIALISED))
 }
 
 fn flush(timeouts: Timeouts) {
