@@ -120,6 +120,13 @@ fn an_address_may_name_its_zone() {
     sent.expect(0, "1 file");
     let _client = sandbox.start(&zoned("perf connect HOST:4002 --rate 1"));
     perf.0.wait_for("measuring");
+    let _nodes = [1, 2].map(|id| {
+        let join = "--join 1=HOST:7001,2=HOST:7002";
+        let node = format!("kv node --id {id} --listen HOST:700{id} --data {id} {join}");
+        sandbox.start(&zoned(&node))
+    });
+    let put = sandbox.run(&zoned("kv put a b --nodes HOST:7001 --timeout 30"));
+    put.expect(0, "");
 }
 
 #[test]

@@ -115,7 +115,8 @@ impl Target {
     /// slow, because the same partition may affect it.
     async fn resolve(&self) -> Result<Arc<[SocketAddr]>, String> {
         let last = lock(&self.last_resolved).clone();
-        let lookup = tokio::net::lookup_host(self.addr.as_str());
+        let name = aqueduct_net::tokio::resolvable(&self.addr);
+        let lookup = tokio::net::lookup_host(&*name);
         let found: Arc<[SocketAddr]> = match last {
             None => lookup.await.map_err(|error| error.to_string())?.collect(),
             Some(last) => match tokio::time::timeout(self.backoff_max, lookup).await {

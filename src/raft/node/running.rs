@@ -171,12 +171,8 @@ async fn bind(config: &NodeConfig) -> io::Result<Endpoint> {
         .listen
         .as_ref()
         .unwrap_or(&config.members[&config.id]);
-    let bind = || {
-        Endpoint::bind_with(
-            address,
-            Endpoint::builder().config(config.transport.clone()),
-        )
-    };
+    let name = aqueduct_net::tokio::resolvable(address);
+    let bind = || Endpoint::bind_with(&*name, Endpoint::builder().config(config.transport.clone()));
     let with_address = |it: io::Error| io::Error::new(it.kind(), format!("{address}: {it}"));
     for _ in 1..BIND_ATTEMPTS {
         match bind().await {

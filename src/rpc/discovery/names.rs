@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use aqueduct_net::tokio::lookup_host;
+use aqueduct_net::tokio::{lookup_host, resolvable};
 
 /// The most names that are remembered. Peers supply them.
 const NAMES_MAX: usize = 256;
@@ -36,7 +36,10 @@ impl Names {
         }
         match self.begin(name) {
             Some(last) => Ok(last),
-            None => self.finish(name, lookup_host(name).await.map(Vec::from_iter)),
+            None => {
+                let found = lookup_host(&*resolvable(name)).await.map(Vec::from_iter);
+                self.finish(name, found)
+            }
         }
     }
 
