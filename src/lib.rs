@@ -83,7 +83,7 @@
 //!
 //! * The stream is **not encrypted or authenticated** unless you call [`Config::with_security`].
 //! * Written data is still delivered if the process exits normally, but not if it crashes. On
-//!   Windows, delivery at exit needs an [`ExitGuard`].
+//!   Windows, `main` must return; see [`ExitGuard`].
 //! * `docs/PRODUCTION.md` covers deployment, and `docs/SEMANTICS.md` the differences from TCP.
 //!
 //! # Application API
