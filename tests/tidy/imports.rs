@@ -69,7 +69,7 @@ const PROTO: &[(&str, &[&str])] = &[
         "drive",
         &["wire", "trace", "reach", "connection", "endpoint"],
     ),
-    ("internal", &["endpoint", "drive", "fec"]),
+    ("internal", &["endpoint", "drive", "fec", "recovery", "stream"]),
 ];
 
 #[test]
