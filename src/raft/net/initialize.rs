@@ -128,9 +128,8 @@ where
         for response in responses.join_all().await {
             match response {
                 Ok(Some(rival)) => return Err(rival),
-                // A node of an older release refuses RESERVE as an unknown method. Count it as
-                // agreeing.
-                Ok(None) | Err((CallFailure::Refused(_), _)) => reserved += 1,
+                // A node of an older release cannot promise anything, and counts as agreeing.
+                Ok(None) | Err((CallFailure::UnknownMethod, _)) => reserved += 1,
                 Err(_) => {}
             }
         }

@@ -3,11 +3,17 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use aqueduct_raft::{OpenError, RedbLog, RefusalCause};
+use aqueduct::msg::tokio::{CallCx, RpcServer};
+use aqueduct::msg::{Codec, Hello, Postcard, ServerConfig, Status, code};
+use aqueduct::tokio::Listener;
+use aqueduct_raft::{OpenError, PRE_VOTE, RedbLog, RefusalCause};
+use openraft::raft::VoteResponse;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
-use openraft::{BasicNode, ServerState};
+use openraft::{BasicNode, ServerState, Vote};
 use tokio::time::{sleep, timeout};
 
 use crate::raft::cluster::{cluster, leader, write};
@@ -114,6 +120,41 @@ fn conflicting_initializations_create_only_one_cluster() {
             loser,
             (false, Some((RefusalCause::Contradicted, rival.into())))
         );
+    });
+}
+
+/// Only a release that lacks RESERVE may agree by refusing it.
+#[test]
+fn overloaded_node_does_not_agree_to_a_new_cluster() {
+    const REFUSALS: u32 = 60;
+    block_on(async {
+        let founder =
+            Node::start_with(1, None, FaultyDisk::default(), &Cuts::default(), true).await;
+        let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+        let members = [(1, founder.addr), (2, listener.local_addr().unwrap())];
+        let hello = Hello {
+            node: identity(2).node,
+            features: 0,
+            ..founder.net.hello()
+        };
+        let asked = Arc::new(AtomicU32::new(0));
+        let count = asked.clone();
+        let answer = move |cx: CallCx, _: bytes::Bytes| {
+            let empty = VoteResponse::new(Vote::new(0, 2_u64), None, true);
+            std::future::ready(match cx.method {
+                PRE_VOTE => Ok(Postcard.encode(&(0_u8, empty)).unwrap()),
+                _ if count.fetch_add(1, Ordering::Relaxed) < REFUSALS => {
+                    Err(Status::refused(code::OVERLOADED, "busy"))
+                }
+                _ => Err(Status::refused(code::UNKNOWN_METHOD, "unknown")),
+            })
+        };
+        let server = RpcServer::new(hello, ServerConfig::default(), answer);
+        tokio::spawn(async move { server.serve(&listener).await });
+        let members = members.map(|(id, address)| (id, BasicNode::new(address)));
+        let created = founder.net.initialize(&founder.raft, members.into());
+        assert!(timeout(STEP_TIMEOUT, created).await.unwrap().unwrap());
+        assert!(asked.load(Ordering::Relaxed) > REFUSALS);
     });
 }
 
