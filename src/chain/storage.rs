@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, Cursor, Write as _};
 use std::path::{Path, PathBuf};
 
-use aqueduct_raft::internal::trust_entries;
+use aqueduct_raft::internal::{make_private, retry_while_busy, trust_entries};
 use aqueduct_raft::{DiskFailure, OpenError, PeerIdentity, RedbLog, create_directory};
 use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, RaftLogReader};
 use serde::{Deserialize, Serialize};
 
-use self::files::{INCOMING, LOG, SNAPSHOT, UNFINISHED};
+use self::files::{INCOMING, LOG, SNAPSHOT, UNCOMMITTED, UNFINISHED};
 pub(crate) use self::files::{NewSnapshot, OVERWRITTEN, Steps, UNVERIFIED};
 use crate::error::{FormatError, NodeError};
 use crate::machine::{State, StateMachine, Write};
@@ -95,9 +95,13 @@ impl Storage {
         directory: &Path,
         me: PeerIdentity,
     ) -> Result<(Storage, Contents<S>), NodeError> {
-        let (path, identity) = (directory.to_owned(), me.clone());
+        let open = || {
+            let (path, identity) = (directory.to_owned(), me.clone());
+            blocking(move || open_files(&path, &identity))
+        };
+        let is_busy = |it: &_| matches!(it, NodeError::WrongDirectory { why, .. } if why == IN_USE);
         let (mut log, snapshot, snapshot_bytes, resumed_move) =
-            blocking(move || open_files(&path, &identity)).await?;
+            retry_while_busy(open, is_busy).await?;
         let entries = log.try_get_log_entries(..).await;
         let entries = entries.map_err(io::Error::other)?;
         let mut storage = Storage {
@@ -296,7 +300,7 @@ impl Storage {
         };
         let bytes = Postcard.encode(&record).map_err(io::Error::other)?;
         let directory = self.directory.clone();
-        blocking(move || Ok(files::write_aside(&directory, "uncommitted", &bytes)?)).await
+        blocking(move || Ok(files::write_aside(&directory, UNCOMMITTED, &bytes)?)).await
     }
 
     /// Moves all data to a new directory, and returns its path. No checkpoint may be in progress.
@@ -450,6 +454,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
     done.map_err(|error| NodeError::Panicked(error.to_string()))?
 }
 
+const IN_USE: &str = "another process is using it";
+
 /// The log, the snapshot, the size of the snapshot, and the result of [`files::resume_move`].
 type Files<S> = (RedbLog<Types>, Option<Snapshot<S>>, u64, Option<PathBuf>);
 
@@ -464,6 +470,7 @@ fn open_files<S: StateMachine>(directory: &Path, me: &PeerIdentity) -> Result<Fi
     for name in [UNFINISHED, INCOMING] {
         let _ = fs::remove_file(directory.join(name));
     }
+    make_private(directory, files::is_own);
     if !has_snapshot {
         return Ok((log, None, 0, moved));
     }
@@ -487,7 +494,7 @@ fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, NodeE
             Err(_) => wrong(directory, "it belongs to a Raft node"),
         },
         OpenError::Io(error) => wrong(directory, format!("cannot open `{LOG}`: {error}")),
-        OpenError::InUse => wrong(directory, "another process is using it"),
+        OpenError::InUse => wrong(directory, IN_USE),
         other => wrong(directory, other),
     })
 }

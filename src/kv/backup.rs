@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 
+use aqueduct_raft::internal::private_file;
 use aqueduct_raft::sync_name;
 
 use super::limits::Limits;
@@ -118,13 +119,8 @@ impl Draft {
         }
         let mut path = destination.as_os_str().to_owned();
         path.push(format!(".{:08x}.part", getrandom::u32().unwrap_or(0)));
-        let mut options = File::options();
-        // A backup holds every value of the store, unencrypted.
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        options.read(true).write(true).create_new(true);
         Ok(Draft {
-            file: options.open(&path)?,
+            file: private_file().create_new(true).open(&path)?,
             path: path.into(),
             destination: destination.to_owned(),
         })

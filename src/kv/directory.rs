@@ -2,7 +2,7 @@
 
 use std::io;
 
-use aqueduct_raft::internal::trust_entries;
+use aqueduct_raft::internal::{CURRENT, make_private, trust_entries};
 use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
 use openraft::LogIdOptionExt;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
@@ -14,6 +14,9 @@ pub(super) const LOG: &str = "log.redb";
 pub(super) const STATE: &str = "state";
 /// A marker file that exists while a restore writes the other files.
 pub(super) const UNFINISHED: &str = "restore.unfinished";
+/// The temporary backup that lets an interrupted recovery be repeated.
+pub(super) const SAVED: &str = "recovery.backup";
+const FILES: [&str; 6] = [LOG, "log.redb.receipt", STATE, "state.redb", CURRENT, SAVED];
 
 pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), NodeError> {
     if config.folder.join(UNFINISHED).try_exists()? {
@@ -38,11 +41,13 @@ pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), N
             error
         })?;
     let store = KvStore::open(config.folder.join(STATE), &me, config.limits)?;
-    match existing {
-        Some(log) => Ok((store, trust_entries(log))),
-        None if store.applied_index() > 0 => Err(NodeError::Mismatched),
-        None => Ok((store, trust_entries(RedbLog::open(log, &me)?))),
-    }
+    let log = match existing {
+        Some(log) => log,
+        None if store.applied_index() > 0 => return Err(NodeError::Mismatched),
+        None => RedbLog::open(log, &me)?,
+    };
+    make_private(&config.folder, |name| FILES.contains(&name));
+    Ok((store, trust_entries(log)))
 }
 
 /// Brings the log in line with the state, and returns the index of the next entry to apply.

@@ -12,3 +12,8 @@ pub fn last_refusal(client: &KvClient) -> Option<String> {
 pub fn limit_connections(config: &mut NodeConfig, connections: usize) {
     config.connections = connections;
 }
+
+/// Makes a node reach a member at this address, without changing the stored one.
+pub fn override_address(node: &crate::KvNode, id: u64, address: String) {
+    node.shared.net.override_address(id, Some(address));
+}

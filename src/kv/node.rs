@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Listener};
-use aqueduct_raft::internal::LocalNode;
-use aqueduct_raft::{DiskFailure, PeerHealth, PeerIdentity, RaftNet, RaftService};
+use aqueduct_raft::internal::{LocalNode, retry_while_busy};
+use aqueduct_raft::{DiskFailure, OpenError, PeerHealth, PeerIdentity, RaftNet, RaftService};
 use aqueduct_rpc::internal::reserve_for_nodes;
 use aqueduct_rpc::msg::tokio::RpcServer;
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard, ServerConfig};
@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 
 use super::command::Request;
 use super::config::{NodeConfig, NodeError, raft};
+use super::disk::StoreError;
 use super::limits::Limits;
 use super::machine::{KvStore, KvTypes};
 use super::proposer::Proposer;
@@ -63,7 +64,7 @@ const EXPIRY_BATCH_DELAY: Duration = Duration::from_millis(50);
 /// # }
 /// ```
 pub struct KvNode {
-    shared: Arc<NodeShared>,
+    pub(crate) shared: Arc<NodeShared>,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -222,7 +223,13 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     if !config.access.is_empty() && !endpoint.config().is_secure() {
         return Err(CodecError::new("keys with roles require a secure endpoint").into());
     }
-    let (store, mut log) = directory::open(&config)?;
+    let is_busy = |error: &_| {
+        matches!(
+            error,
+            NodeError::Log(OpenError::InUse) | NodeError::Store(StoreError::InUse)
+        )
+    };
+    let (store, mut log) = retry_while_busy(|| async { directory::open(&config) }, is_busy).await?;
     let listener = endpoint.listen()?;
     let transport = endpoint.config().clone();
     let net = RaftNet::builder(endpoint, me)

@@ -6,10 +6,17 @@ mod page_cache;
 use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
+use std::time::Duration;
 use std::{fmt, fs, io};
 
 use redb::{Builder, Database, DatabaseError, StorageError};
 use tokio::sync::watch;
+
+use crate::private::private_file;
+
+/// The pauses between attempts to take a busy file or port double from this, and total 5 s.
+const BUSY_PAUSE_MIN: Duration = Duration::from_millis(10);
+const BUSY_RETRIES: u32 = 9;
 
 /// The first failure of a node's files, after which the node must stop. Clones share it, and do not
 /// keep a file open.
@@ -81,6 +88,28 @@ impl Drop for OpenDatabase {
     }
 }
 
+/// Repeats `open` for up to 5 s while it fails with an error that `is_busy` accepts. A node that was
+/// just dropped releases its port and its files a moment later.
+///
+/// # Errors
+/// The last error of `open`.
+///
+/// # Cancel safety
+/// As that of `open`.
+pub async fn retry_while_busy<T, E, F: Future<Output = Result<T, E>>>(
+    mut open: impl FnMut() -> F,
+    is_busy: impl Fn(&E) -> bool,
+) -> Result<T, E> {
+    for retry in 0..BUSY_RETRIES {
+        match open().await {
+            Err(error) if is_busy(&error) => {}
+            opened => return opened,
+        }
+        tokio::time::sleep(BUSY_PAUSE_MIN * (1 << retry)).await;
+    }
+    open().await
+}
+
 /// Returns whether an error of redb's I/O means that the file is invalid or truncated.
 pub fn is_damage(error: &io::Error) -> bool {
     matches!(
@@ -89,14 +118,17 @@ pub fn is_damage(error: &io::Error) -> bool {
     )
 }
 
-/// Creates a directory and its missing parents, so that they survive a power loss.
+/// Creates a directory and its missing parents, with mode 0700, so that they survive a power loss.
 ///
 /// # Errors
 /// Any file system error.
 pub fn create_directory(path: &Path) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
     let missing = path.ancestors().take_while(is_missing).count();
-    fs::create_dir_all(path)?;
+    let mut builder = fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(path)?;
     path.ancestors().take(missing).try_for_each(sync_name)
 }
 
@@ -133,6 +165,7 @@ pub fn begin_database(path: &Path) -> io::Result<()> {
     }
     let unfinished = path.with_extension("unfinished");
     let _ = fs::remove_file(&unfinished);
+    private_file().create_new(true).open(&unfinished)?;
     let begun = Builder::new().create(&unfinished);
     begun
         .and_then(Database::close)

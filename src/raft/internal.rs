@@ -3,8 +3,10 @@
 use openraft::RaftTypeConfig;
 
 use crate::RedbLog;
+pub use crate::durable::retry_while_busy;
 pub use crate::local::{BasicTypes, Leadership, LocalNode, Members, Term, Unserved};
 pub use crate::node::{recode_snapshot, start_on};
+pub use crate::private::{make_private, private_file};
 pub use crate::snapshots::{CURRENT, SnapshotDir, TempFile, Transfer, is_intact};
 
 /// Stops a log from decoding each entry before it stores it. This is for entries that contain no type

@@ -39,6 +39,7 @@ mod log;
 mod machine;
 mod net;
 mod node;
+mod private;
 mod profile;
 mod reads;
 mod refusal;

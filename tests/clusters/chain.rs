@@ -1,6 +1,6 @@
 //! Chain replication: a model check and a simulation of the protocol, and clusters on loopback.
 
-mod cluster;
+pub(crate) mod cluster;
 mod directories;
 mod failover;
 mod goodput;

@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod chain;
+mod directories;
 mod kv;
 mod open_loop;
 mod raft;

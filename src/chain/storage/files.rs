@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use aqueduct_raft::internal::private_file;
 use aqueduct_raft::{create_directory, sync_name};
 use portable_atomic::AtomicU64;
 
@@ -21,6 +22,8 @@ const ASIDE: &str = "aside";
 pub(crate) const UNVERIFIED: &str = "unverified";
 /// The kind of a directory below `aside` that has committed writes which the chain lacks.
 pub(crate) const OVERWRITTEN: &str = "overwritten";
+/// The kind of a file below `aside` with writes that were not known to be committed.
+pub(super) const UNCOMMITTED: &str = "uncommitted";
 /// A file is synced after this many bytes, so that no single sync makes the disk look hung.
 const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 
@@ -50,10 +53,8 @@ pub(crate) struct NewSnapshot {
 
 impl NewSnapshot {
     pub(super) fn create(path: PathBuf, steps: Steps) -> io::Result<Self> {
-        let mut options = File::options();
-        let file = options.read(true).write(true).create(true).truncate(true);
         Ok(NewSnapshot {
-            file: file.open(&path)?,
+            file: private_file().create(true).truncate(true).open(&path)?,
             path,
             steps,
             bytes: 0,
@@ -108,10 +109,16 @@ impl Seek for &NewSnapshot {
     }
 }
 
+/// Returns whether a replica keeps files or directories of this name.
+pub(super) fn is_own(name: &str) -> bool {
+    let is_aside = |(_, kind)| [UNCOMMITTED, UNVERIFIED, OVERWRITTEN].contains(&kind);
+    [LOG, RECEIPT, SNAPSHOT, ASIDE].contains(&name) || name.split_once('-').is_some_and(is_aside)
+}
+
 /// Stores bytes in a new file below `aside`, and returns its path.
 pub(super) fn write_aside(directory: &Path, kind: &str, bytes: &[u8]) -> io::Result<PathBuf> {
     let path = next_aside(directory, kind)?;
-    let mut file = File::create_new(&path)?;
+    let mut file = private_file().create_new(true).open(&path)?;
     // A file that is not on the disk must not look like a copy. The log still has the writes.
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     written.inspect_err(|_| drop(fs::remove_file(&path)))?;

@@ -13,6 +13,7 @@ use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use super::seal::{seal, unseal};
+use crate::private::private_file;
 
 const VERSION: u8 = 1;
 
@@ -34,10 +35,8 @@ impl Receipt {
     pub(super) fn beside(log: &Path) -> io::Result<Self> {
         let mut path = log.as_os_str().to_owned();
         path.push(".receipt");
-        let mut options = File::options();
-        options.read(true).write(true).create(true).truncate(false);
         Ok(Receipt {
-            file: options.open(&path)?,
+            file: private_file().create(true).truncate(false).open(&path)?,
             path: path.into(),
         })
     }

@@ -1,5 +1,6 @@
 //! Opens a node's directory, and checks that its log and its snapshot fit together.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,12 +11,14 @@ use super::error::NodeError;
 use super::format::Format;
 use super::state::MachineType;
 use super::store::{STATE, Store, Types};
-use crate::durable::{create_directory, sync_name};
+use crate::durable::{create_directory, retry_while_busy, sync_name};
 use crate::identity::PeerIdentity;
 use crate::log::{OpenError, RedbLog};
+use crate::private::make_private;
 use crate::snapshots::CURRENT;
 
 const LOG: &str = "log.redb";
+const RECEIPT: &str = "log.redb.receipt";
 
 /// Opens the store. Tests supply a `log` that is not in the directory.
 pub(super) async fn open(
@@ -24,8 +27,12 @@ pub(super) async fn open(
     log: Option<RedbLog<Types>>,
 ) -> Result<Arc<Store>, NodeError> {
     let (me, owned) = (config.identity(machine.name)?, config.clone());
+    let unusable = |why| NodeError::directory(&config.directory, why);
+    let mut log = match log {
+        Some(log) => log,
+        None => open_log(&config.directory, &me).await.map_err(unusable)?,
+    };
     let opening = tokio::task::spawn_blocking(move || {
-        let mut log = log.map_or_else(|| open_log(&owned.directory, &me), Ok)?;
         // Commands are checked before they are proposed.
         log.checks_entries = false;
         let (state, cluster) = (owned.directory.join(STATE), me.cluster);
@@ -34,7 +41,6 @@ pub(super) async fn open(
         let store = synced.and_then(|()| Store::open(&owned, Format { cluster, machine }, log));
         store.map_err(|error| format!("`{STATE}/{CURRENT}`: {error}"))
     });
-    let unusable = |why| NodeError::directory(&config.directory, why);
     let store = opening
         .await
         .map_err(NodeError::failed)?
@@ -48,19 +54,32 @@ pub(super) async fn open(
         )));
     }
     log.reconcile(applied).await.map_err(NodeError::failed)?;
+    let is_own = |name: &str| [LOG, RECEIPT, STATE, CURRENT].contains(&name);
+    make_private(&config.directory, is_own);
     Ok(Arc::new(store))
 }
 
-fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, String> {
-    create_directory(directory).map_err(|error| error.to_string())?;
+async fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, String> {
+    let open = || {
+        let (directory, me) = (directory.to_owned(), me.clone());
+        let opening = tokio::task::spawn_blocking(move || open_log_once(&directory, &me));
+        async { opening.await.map_err(io::Error::other)? }
+    };
+    let opened = retry_while_busy(open, |error| matches!(error, OpenError::InUse)).await;
+    opened.map_err(|error| match error {
+        OpenError::WrongCluster { .. } => "it belongs to another cluster or state machine".into(),
+        OpenError::WrongNode { .. } => "it belongs to another node ID".into(),
+        OpenError::Io(error) => error.to_string(),
+        error => error.to_string(),
+    })
+}
+
+fn open_log_once(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, OpenError> {
+    create_directory(directory)?;
     let path = directory.join(LOG);
     let has_log = path.metadata().is_ok_and(|it| it.len() > 0);
     if !has_log && directory.join(STATE).exists() {
-        return Err(format!("it has `{STATE}`, but `{LOG}` is missing"));
+        return Err(io::Error::other(format!("it has `{STATE}`, but `{LOG}` is missing")).into());
     }
-    RedbLog::open(path, me).map_err(|error| match error {
-        OpenError::WrongCluster { .. } => "it belongs to another cluster or state machine".into(),
-        OpenError::WrongNode { .. } => "it belongs to another node ID".into(),
-        error => error.to_string(),
-    })
+    RedbLog::open(path, me)
 }

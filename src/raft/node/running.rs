@@ -14,7 +14,7 @@ use openraft::error::Fatal;
 use openraft::{BasicNode, Raft, SnapshotPolicy};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 pub use self::requests::NodeStatus;
 use super::config::NodeConfig;
@@ -22,15 +22,13 @@ use super::directory;
 use super::error::NodeError;
 use super::state::MachineType;
 use super::store::{Store, Types};
+use crate::durable::retry_while_busy;
 use crate::local::LocalNode;
 use crate::log::RedbLog;
 use crate::net::RaftNet;
 use crate::reads::ReadBatcher;
 use crate::server::RaftServer;
 
-/// The socket of a node that was just shut down closes a moment later, so binding is retried.
-const BIND_ATTEMPTS: u32 = 50;
-const BIND_INTERVAL: Duration = Duration::from_millis(20);
 /// How long connections may take to close before they are reset.
 const LINGER: Duration = Duration::from_millis(100);
 /// How long a shutdown waits for the disk, and for a snapshot that is being written.
@@ -178,11 +176,6 @@ async fn bind(config: &NodeConfig) -> io::Result<Endpoint> {
         )
     };
     let with_address = |it: io::Error| io::Error::new(it.kind(), format!("{address}: {it}"));
-    for _ in 1..BIND_ATTEMPTS {
-        match bind().await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => sleep(BIND_INTERVAL).await,
-            bound => return bound.map_err(with_address),
-        }
-    }
-    bind().await.map_err(with_address)
+    let is_busy = |it: &io::Error| it.kind() == io::ErrorKind::AddrInUse;
+    retry_while_busy(bind, is_busy).await.map_err(with_address)
 }

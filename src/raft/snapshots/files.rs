@@ -8,7 +8,8 @@ use std::sync::{Mutex, PoisonError};
 
 use portable_atomic::AtomicU64;
 
-use crate::durable::{DiskFailure, sync_name};
+use crate::durable::{DiskFailure, create_directory, sync_name};
+use crate::private::private_file;
 
 /// The name of the current snapshot.
 pub const CURRENT: &str = "current.snap";
@@ -45,7 +46,7 @@ impl Drop for TempFile {
 impl SnapshotDir {
     /// Opens the directory, and removes temporary files left by an earlier run.
     pub fn open(directory: &Path, failure: DiskFailure) -> io::Result<Self> {
-        fs::create_dir_all(directory)?;
+        create_directory(directory)?;
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
             let name = entry.file_name();
@@ -66,13 +67,7 @@ impl SnapshotDir {
     pub fn begin(&self) -> io::Result<TempFile> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{UNFINISHED}{number}"));
-        let mut options = File::options();
-        let file = options
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .open(&path)?;
+        let file = private_file().create(true).truncate(true).open(&path)?;
         Ok(TempFile { path, file })
     }
 

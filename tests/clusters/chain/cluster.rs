@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use aqueduct::tokio::Endpoint;
 use aqueduct_chain::{
-    ChainClient, ChainError, ChainNode, ClientConfig, NodeConfig, NodeError, ReadFrom, Role,
-    StateMachine, Store,
+    ChainClient, ChainError, ChainNode, ClientConfig, NodeConfig, ReadFrom, Role, StateMachine,
+    Store,
 };
 use aqueduct_kv::{Expect, KvNode, Versioned};
 use aqueduct_raft::RaftProfile;
@@ -101,20 +101,11 @@ impl<S: StateMachine> Cluster<S> {
         config
     }
 
-    /// Starts a replica at a new address. A crashed one may still be closing its files.
+    /// Starts a replica at a new address.
     pub(crate) async fn launch(&mut self, config: NodeConfig) -> &ChainNode<S> {
-        loop {
-            match ChainNode::start(endpoint().await, config.clone()).await {
-                Ok(node) => {
-                    self.nodes.insert(config.id, node);
-                    return &self.nodes[&config.id];
-                }
-                Err(NodeError::WrongDirectory { why, .. }) if why.contains("another process") => {
-                    sleep(Duration::from_millis(10)).await;
-                }
-                Err(error) => panic!("{error}"),
-            }
-        }
+        let (id, node) = (config.id, ChainNode::start(endpoint().await, config).await);
+        self.nodes.insert(id, node.unwrap());
+        &self.nodes[&id]
     }
 
     /// Starts replicas, each once the previous one is a member.
