@@ -16,7 +16,7 @@
 //! [`LeaseView`] on the holder. [`Mutex`] builds locks and elections from commands, and [`fence`]
 //! rejects stale holders.
 //!
-//! [`KvClient::backup`], [`restore`] and [`recover`] handle the loss of a cluster.
+//! [`KvClient::backup`], [`restore`] and [`recover_with`] handle the loss of a cluster.
 
 #![expect(
     clippy::result_large_err,
@@ -75,7 +75,7 @@ pub use machine::{KvStore, KvTypes};
 pub use node::KvNode;
 pub use protocol::{Consistency, Found, NodeReport, NodeStatus, PeerProblem};
 pub use recipe::{LockState, Mutex};
-pub use restore::{RecoverOptions, RestoreError, Restored, recover, recover_with, restore};
+pub use restore::{RecoverOptions, RestoreError, Restored, recover_with, restore};
 pub use snapshot::{
     SnapshotError, SnapshotWriter, read_snapshot, read_snapshot_head, write_snapshot,
 };

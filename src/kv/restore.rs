@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use aqueduct_net::system_clock;
-use aqueduct_raft::internal::CURRENT;
+use aqueduct_raft::internal::{CURRENT, private_file};
 use aqueduct_raft::{DiskFailure, PeerIdentity, RedbLog, create_directory, sync_name};
 use openraft::storage::RaftLogStorage;
 use openraft::{RaftLogReader, Vote};
@@ -14,20 +14,18 @@ use openraft::{RaftLogReader, Vote};
 use super::backup::{Backup, BackupError, Draft, header, read_backup};
 use super::client::{ClientConfig, KvClient, Probe};
 use super::config::{NodeConfig, NodeError, raft};
-use super::directory::{self, LOG, STATE, UNFINISHED};
+use super::directory::{self, LOG, SAVED, STATE, UNFINISHED};
 use super::machine::{KvStore, KvTypes, members_of, rebase};
 use super::snapshot::write_snapshot;
 use super::state::{Position, StateMachine};
 
-/// The name of the temporary backup that lets an interrupted recovery be repeated.
-const SAVED: &str = "recovery.backup";
 /// The earliest plausible reading of the system clock: the start of 2020, in microseconds since the
 /// Unix epoch.
 const CLOCK_MIN: u64 = 1_577_836_800_000_000;
 /// How far to advance the revision if the system clock is wrong and cannot supply the new revision.
 const REVISION_GAP: u64 = 1 << 40;
 
-/// An error from [`restore`] or [`recover`].
+/// An error from [`restore`] or [`recover_with`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
@@ -79,11 +77,12 @@ pub enum RestoreError {
 pub struct RecoverOptions {
     /// The settings of the connections to them. A cluster with keys needs secure mode.
     pub transport: aqueduct_proto::Config,
-    /// The IDs of members that are lost for good, and so need not answer. An answer still counts.
+    /// The IDs of members that are lost for good. Every other member must answer, because neither
+    /// silence nor a closed port proves that it has stopped. An answer of a lost member still counts.
     pub lost: Vec<u64>,
 }
 
-/// The result of [`restore`] or [`recover`].
+/// The result of [`restore`] or [`recover_with`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Restored {
@@ -95,7 +94,7 @@ pub struct Restored {
     pub records: usize,
     /// The voters of the new cluster.
     pub members: BTreeMap<u64, String>,
-    /// After a recovery, the old members whose data was not compared, because they were not running.
+    /// After a recovery, the old members whose data was not compared, because they did not answer.
     pub not_compared: Vec<u64>,
 }
 
@@ -137,25 +136,11 @@ pub async fn restore(
 ///
 /// # Errors
 /// See [`RestoreError`]. Leave the other survivors running: this asks them whether recovery is
-/// needed, and whether one of them has newer data. It fails unless each other member answers, or its
-/// host reports that nothing listens there. For keys or lost hosts, use [`recover_with`].
+/// needed, and whether one of them has newer data. It fails unless each other member answers or is
+/// named in [`RecoverOptions::lost`].
 ///
 /// # Cancel safety
 /// A node refuses to start in a directory whose recovery was interrupted. Repeat the call.
-pub async fn recover(
-    config: &NodeConfig,
-    members: Option<BTreeMap<u64, String>>,
-) -> Result<Restored, RestoreError> {
-    recover_with(config, members, &RecoverOptions::default()).await
-}
-
-/// Like [`recover`], with options.
-///
-/// # Errors
-/// As [`recover`].
-///
-/// # Cancel safety
-/// As [`recover`].
 pub async fn recover_with(
     config: &NodeConfig,
     members: Option<BTreeMap<u64, String>>,
@@ -236,7 +221,7 @@ async fn salvage(config: &NodeConfig) -> Result<(Backup, RedbLog<KvTypes>), Rest
     Ok((Backup { founding_id, state }, log))
 }
 
-/// Asks the other members at each of their addresses, and returns those that are not running.
+/// Asks the other members at each of their addresses, and returns the lost ones that are silent.
 async fn check_needed(
     config: &NodeConfig,
     options: &RecoverOptions,
@@ -246,29 +231,41 @@ async fn check_needed(
     let mut client = ClientConfig::new(config.cluster);
     client.transport = options.transport.clone();
     let client = KvClient::without_session(Vec::new(), client).map_err(io::Error::other)?;
-    let mut absent = BTreeSet::from_iter(others.iter().map(|(id, _)| *id));
-    let (last, mut newer, mut unchecked) = (ours.state.applied(), None, None);
+    let (mut answered, mut silent) = (BTreeSet::new(), Vec::new());
+    let (last, mut newer, mut refused) = (ours.state.applied(), None, None);
     for (id, address) in others {
         let report = match client.probe(address).await {
-            Probe::Closed => continue,
-            // A member that answers is not lost, even if it refuses this client.
-            Probe::Unreachable(_) if options.lost.contains(&id) => continue,
             Probe::Running(_) => client.report(address).await.map_err(|it| it.to_string()),
-            Probe::Unreachable(why) | Probe::Refused(why) => Err(why),
+            Probe::Refused(why) => Err(why),
+            Probe::Closed => {
+                silent.push((
+                    id,
+                    address,
+                    "the port is closed, or a firewall rejects it".into(),
+                ));
+                continue;
+            }
+            Probe::Unreachable(why) => {
+                silent.push((id, address, why));
+                continue;
+            }
         };
         let report = match report {
             Ok(report) => report,
+            // A member that answers is not lost, even if it refuses this client.
             Err(why) => {
-                let address = address.to_owned();
-                unchecked.get_or_insert(RestoreError::Unchecked { id, address, why });
+                refused.get_or_insert((id, address, why));
                 continue;
             }
         };
         let status = report.status;
-        if status.id != id && report.founding_id != ours.founding_id {
-            continue;
+        if status.id != id {
+            silent.push((id, address, "another node runs there".into()));
+            if report.founding_id != ours.founding_id {
+                continue;
+            }
         }
-        absent.remove(&status.id);
+        answered.insert(status.id);
         if status.leader == Some(status.id) && status.has_quorum {
             return Err(RestoreError::ClusterIsRunning(status.id));
         }
@@ -277,10 +274,17 @@ async fn check_needed(
             newer = newer.max(Some((theirs, status.id)));
         }
     }
-    let refusal = newer
-        .map(|(_, id)| RestoreError::NewerSurvivor(id))
-        .or(unchecked);
-    refusal.map_or(Ok(Vec::from_iter(absent)), Err)
+    if let Some((_, id)) = newer {
+        return Err(RestoreError::NewerSurvivor(id));
+    }
+    silent.retain(|(id, ..)| !answered.contains(id));
+    let absent = BTreeSet::from_iter(silent.iter().map(|(id, ..)| *id));
+    let unnamed = silent.into_iter().find(|it| !options.lost.contains(&it.0));
+    let Some((id, address, why)) = refused.or(unnamed) else {
+        return Ok(Vec::from_iter(absent));
+    };
+    let address = address.to_owned();
+    Err(RestoreError::Unchecked { id, address, why })
 }
 
 fn check_member(config: &NodeConfig, members: &BTreeMap<u64, String>) -> Result<(), RestoreError> {
@@ -306,7 +310,7 @@ async fn install(
 
     let marker = config.folder.join(UNFINISHED);
     create_directory(&config.folder)?;
-    File::create(&marker)?;
+    private_file().create(true).open(&marker)?;
     sync_name(&marker)?;
     ignore_not_found(fs::remove_file(config.folder.join(LOG)))?;
     ignore_not_found(fs::remove_dir_all(config.folder.join(STATE)))?;
@@ -363,7 +367,7 @@ fn successor(source: Position) -> Option<Position> {
 fn write_state(state: &StateMachine, directory: &Path) -> io::Result<()> {
     create_directory(directory)?;
     let path = directory.join(CURRENT);
-    let file = File::create(&path)?;
+    let file = private_file().create_new(true).open(&path)?;
     write_snapshot(state, &mut BufWriter::new(&file))?;
     file.sync_all()?;
     sync_name(&path)

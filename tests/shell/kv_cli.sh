@@ -66,9 +66,10 @@ stop 1
 head -c 1000 saved >cut
 refuses '*truncated*' local_kv restore cut --id 1 --data new --join "$join"
 [ ! -e new ] || fail "a damaged backup created a directory"
-for step in 'recover' 'restore saved'; do
+refuses '*node 3*add --lost 3*' local_kv recover --id 2 --data n2 --lost 1
+for step in 'recover --lost 1,3' 'restore saved'; do
     rm -r n1 n3
-    [ "$step" = recover ] || rm -r n2
+    [ "$step" != 'restore saved' ] || rm -r n2
     prints '*new cluster with the 3 records*' local_kv $step --id 2 --data n2 --join "$join"
     for id in 2 1 3; do join= start "$binary" $id; done
     prints red kv get color --timeout 30

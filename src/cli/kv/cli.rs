@@ -379,8 +379,7 @@ pub(crate) enum Recovery {
         /// empty. By default, the recovered node is the only member
         #[arg(long, value_delimiter = ',')]
         join: Vec<String>,
-        /// The IDs of members that are lost for good. Any other member that cannot be asked stops
-        /// the recovery, unless its host reports that it is not running
+        /// The IDs of members that are lost for good. Every other member must answer
         #[arg(long, value_name = "IDS", value_delimiter = ',')]
         lost: Vec<u64>,
         #[command(flatten)]

@@ -52,7 +52,7 @@ pub(crate) async fn run(command: Recovery, out: Output) -> Done {
                 }
                 Err(error @ RestoreError::Unchecked { id, .. }) => Err(format!(
                     "{error}. Nothing was changed. If the cluster has keys, give --key and --peer. \
-                     If that node is silent and lost for good, add --lost {id}"
+                     If that node is lost for good, add --lost {id}"
                 )
                 .into()),
                 recovered => report(&recovered?, directory.id, out),

@@ -18,7 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub enum Probe {
     /// A node runs there.
     Running(NodeStatus),
-    /// The host reports that nothing listens on the port.
+    /// The host reports that nothing listens on the port, or a firewall rejects the packets.
     Closed,
     /// The host cannot be reached, for this reason. It may be down, or cut off and running.
     Unreachable(String),
@@ -27,7 +27,7 @@ pub enum Probe {
 }
 
 impl KvClient {
-    /// Like [`KvClient::status`], but tells a stopped node from one that could not be asked.
+    /// Like [`KvClient::status`], but tells apart the reasons why a node gave no status.
     ///
     /// # Cancel safety
     /// This method is cancel safe.

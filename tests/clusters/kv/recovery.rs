@@ -16,7 +16,7 @@ const TTL: Duration = Duration::from_secs(600);
 
 async fn recover(config: &NodeConfig) -> Result<Restored, RestoreError> {
     let mut options = RecoverOptions::default();
-    options.transport = mode::client();
+    (options.transport, options.lost) = (mode::client(), vec![1, 2, 3]);
     recover_with(config, None, &options).await
 }
 
@@ -168,6 +168,28 @@ fn disaster_recovery_keeps_all_entries_of_surviving_node() {
             .await
             .unwrap();
         cluster.settle(&client).await;
+    });
+}
+
+/// A firewall that rejects packets sends the same error as a closed port.
+#[test]
+fn recovery_needs_the_id_of_each_member_whose_port_is_closed() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        cluster.settle(&cluster.client().await).await;
+        cluster.stop_all().await;
+        let (config, mut options) = (cluster.config(1), RecoverOptions::default());
+        options.transport = mode::client();
+        for unnamed in [2, 3] {
+            let result = recover_with(&config, None, &options).await;
+            assert!(
+                matches!(result, Err(RestoreError::Unchecked { id, .. }) if id == unnamed),
+                "{result:?}"
+            );
+            options.lost.push(unnamed);
+        }
+        let recovered = recover_with(&config, None, &options).await;
+        assert_eq!(recovered.unwrap().not_compared, [2, 3]);
     });
 }
 
