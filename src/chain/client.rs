@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_kv::KvClient;
-use aqueduct_rpc::internal::CallWindow;
+use aqueduct_rpc::internal::{CallWindow, size_class};
 use aqueduct_rpc::msg::{Codec, IdemKey, Postcard, RpcError, Sequencer, code};
 use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -29,7 +29,10 @@ const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The limit on reads in flight, and separately on writes in flight. Both together stay within what
 /// one connection allows.
-const CALLS_MAX: u32 = 120;
+const CALLS_MAX: u8 = 120;
+/// The limit on writes in flight of each size class. The largest leave room for the others, and
+/// still exceed what the head accepts at once.
+const WRITES_MAX: [u8; 3] = [CALLS_MAX, CALLS_MAX, 30];
 
 /// Settings for a [`ChainClient`].
 #[derive(Clone, Debug)]
@@ -87,7 +90,8 @@ struct Shared {
     clock: TaskClock,
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
     reads: CallWindow,
-    writes: CallWindow,
+    writes: [CallWindow; 3],
+    all_writes: Semaphore,
     /// The duration of the last read attempt that succeeded, or the timeout if a read has failed since.
     read_latency: Mutex<Duration>,
     rotation: AtomicUsize,
@@ -220,8 +224,9 @@ impl Shared {
         let view = control.read().await.map_err(ChainError::Control)?;
         let chain = view.chain(machine).map_err(ChainError::Incompatible)?;
         let chain = chain.ok_or(ChainError::UnknownChain(config.chain))?;
-        let (publish, chain) = watch::channel(Arc::new(chain));
         let peers = Arc::new(Peers::new(name, config.transport, Vec::new()));
+        peers.retain(&chain);
+        let (publish, chain) = watch::channel(Arc::new(chain));
         let mut follower = JoinSet::new();
         follower.spawn(follow(control, view.rev, machine, publish, peers.clone()));
         Ok(Shared {
@@ -230,8 +235,9 @@ impl Shared {
             timeout: config.timeout,
             clock: TaskClock::start(),
             session: tokio::sync::Mutex::default(),
-            reads: CallWindow::new(CALLS_MAX, config.timeout),
-            writes: CallWindow::new(CALLS_MAX, config.timeout),
+            reads: CallWindow::new(CALLS_MAX.into(), config.timeout),
+            writes: WRITES_MAX.map(|it| CallWindow::new(it.into(), config.timeout)),
+            all_writes: Semaphore::new(CALLS_MAX.into()),
             read_latency: Mutex::default(),
             rotation: AtomicUsize::new(getrandom::u32().unwrap_or(0) as usize),
             _follower: follower,
@@ -240,9 +246,11 @@ impl Shared {
 
     async fn execute(&self, command: Bytes) -> Result<Bytes, ChainError> {
         let (mut opening, mut attempts) = (Attempts::default(), Attempts::default());
-        let mut slot = self.writes.enter();
+        let mut slot = self.writes[size_class(command.len())].enter();
         let executing = async {
             slot.ready().await;
+            // The semaphore is never closed.
+            let _permit = self.all_writes.acquire().await;
             loop {
                 let session = self.session(&mut opening).await?;
                 let key = session.sequencer().next_key();

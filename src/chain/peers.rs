@@ -1,11 +1,12 @@
 //! Connections to the replicas of a chain.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_proto::Config;
 use aqueduct_proto::crypto::PeerKey;
+use aqueduct_rpc::internal::connection_class;
 use aqueduct_rpc::msg::tokio::{Pool, RpcClient};
 use aqueduct_rpc::msg::{
     CallOptions, Class, ClientConfig, Codec, Hello, PoolConfig, Postcard, RpcError,
@@ -15,7 +16,7 @@ use serde::de::DeserializeOwned;
 
 use crate::membership::{Chain, Member};
 use crate::replica::Rejection;
-use crate::wire::{BODY_BYTES_MAX, ChainName, STATUS};
+use crate::wire::{BODY_BYTES_MAX, ChainName, STATUS, service_of};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -27,6 +28,8 @@ pub(crate) struct Peers {
     transport: Config,
     /// Replica IDs and their keys. Unless this is empty, a replica must present a key of its ID.
     keys: Vec<(u64, PeerKey)>,
+    /// The ID of the chain that the replicas must belong to, once it is known.
+    chain: Mutex<Option<u64>>,
     /// Keyed by lease ID, so that a restarted replica inherits neither a connection nor a backoff.
     pools: Mutex<BTreeMap<u64, Pool>>,
 }
@@ -39,6 +42,7 @@ impl Peers {
             node: Bytes::new(),
             transport,
             keys,
+            chain: Mutex::default(),
             pools,
         }
     }
@@ -49,10 +53,11 @@ impl Peers {
         self
     }
 
-    /// Closes the connections to replicas that have left.
+    /// Closes the connections to replicas that have left, and ties new ones to this chain.
     pub(crate) fn retain(&self, chain: &Chain) {
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        pools.retain(|lease, _| chain.replicas().any(|it| it.lease == *lease));
+        let is_same = self.chain().replace(chain.id) == Some(chain.id);
+        pools.retain(|lease, _| is_same && chain.replicas().any(|it| it.lease == *lease));
     }
 
     pub(crate) async fn connect(&self, to: &Member, class: Class) -> Result<RpcClient, RpcError> {
@@ -92,7 +97,7 @@ impl Peers {
         body: Bytes,
         stall: Option<Duration>,
     ) -> Result<Result<A, Rejection>, RpcError> {
-        let connecting = self.connect(to, Class::NORMAL);
+        let connecting = self.connect(to, connection_class(body.len()));
         let connected = tokio::time::timeout(stall.unwrap_or(Duration::MAX), connecting).await;
         let client = connected.map_err(|_| RpcError::NotSent("connecting timed out".into()))??;
         let options = CallOptions {
@@ -112,6 +117,10 @@ impl Peers {
         self.is_key_of(member, client.peer_key()) && client.call(STATUS, Bytes::new()).await.is_ok()
     }
 
+    fn chain(&self) -> MutexGuard<'_, Option<u64>> {
+        self.chain.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn pool(&self, member: &Member) -> Pool {
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         let pool = pools.entry(member.lease);
@@ -119,11 +128,12 @@ impl Peers {
     }
 
     fn new_pool(&self, member: &Member) -> Pool {
-        let hello = Hello {
+        let mut hello = Hello {
             node: self.node.clone(),
             expect_node: self.name.identity(member.id).node,
             ..self.name.hello()
         };
+        hello.service = self.chain().map_or(hello.service, service_of);
         let client = ClientConfig {
             call_timeout: None,
             answer_max: BODY_BYTES_MAX,

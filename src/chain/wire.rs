@@ -32,6 +32,8 @@ const WIRE_VERSION: u16 = 0x4301;
 /// The largest request, response or frame.
 pub(crate) const BODY_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 2 * BATCH_BYTES;
 const NAME_BYTES_MAX: usize = 48;
+/// In a HELLO, the chain's ID follows this start of the service name.
+const SERVICE_PREFIX: &str = "chain ";
 
 /// What a replica reports about itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -125,6 +127,16 @@ impl FrameBuffer {
         self.0.advance(4 + len);
         Ok(Some(message))
     }
+}
+
+/// Returns the service name in the HELLO of a caller that expects the chain with this ID.
+pub(crate) fn service_of(chain: u64) -> String {
+    format!("{SERVICE_PREFIX}{chain:016x}")
+}
+
+/// Returns whether a caller's HELLO names a chain with another ID than this one.
+pub(crate) fn wants_other_chain(hello: &Hello, chain: u64) -> bool {
+    hello.service.starts_with(SERVICE_PREFIX) && hello.service != service_of(chain)
 }
 
 /// A chain's name and the ID of its control plane's cluster.

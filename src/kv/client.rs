@@ -2,10 +2,12 @@
 
 mod addresses;
 mod backup;
+mod connections;
 mod lease;
 mod members;
 mod probe;
 mod router;
+mod search;
 mod sequence;
 
 use std::sync::atomic::Ordering;
@@ -13,8 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_raft::wire_version;
-use aqueduct_rpc::internal::CallWindow;
-use aqueduct_rpc::msg::RpcError;
+use aqueduct_rpc::internal::{CallWindow, size_class};
 use bytes::Bytes;
 use portable_atomic::AtomicU64;
 use tokio::task::JoinHandle;
@@ -34,14 +35,17 @@ use sequence::{SequenceWindow, WINDOW};
 /// [`SESSION_TTL`](super::SESSION_TTL).
 const SESSION_RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 
+/// The limit on running writes of each size class. A node processes 64 of the largest at once.
+const WRITES_MAX: [u32; 3] = [WINDOW, WINDOW, 64];
+
 /// Settings for a [`KvClient`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ClientConfig {
     /// The cluster ID.
     pub cluster: u128,
-    /// The total timeout of a call, including retries. Default 10 s. A client runs 200 writes at
-    /// once, and the timeout of a further one starts when it is among them.
+    /// The total timeout of a call, including retries. Default 10 s. A client runs up to 200
+    /// writes at once, and the timeout of a further one starts when it is among them.
     pub timeout: Duration,
     /// How long one attempt may make no progress. Default 1 s. It doubles within a call whenever an
     /// attempt times out. A read can be served by any node, so its first attempts are shorter,
@@ -132,10 +136,11 @@ pub struct KvClient {
 struct ClientShared {
     router: Router,
     client: u128,
-    /// The writes whose timeout is running. Others wait here without one, so a bulk load succeeds.
-    started: CallWindow,
+    /// The writes of each size class whose timeout is running. Others wait here without one, so a
+    /// bulk load succeeds.
+    started: [CallWindow; 3],
     /// The started writes that are in flight, which is all of them until one times out.
-    sent: CallWindow,
+    sent: [CallWindow; 3],
     window: Arc<SequenceWindow>,
     /// The timeout of one attempt.
     attempt: Duration,
@@ -158,6 +163,9 @@ impl Drop for ClientShared {
 
 impl KvClient {
     /// Opens a session, given the addresses of some nodes.
+    ///
+    /// The client also uses the addresses that these nodes report, but only if the node there
+    /// belongs to the same cluster.
     ///
     /// # Errors
     /// [`KvError::Unavailable`], [`KvError::Unknown`] or [`KvError::Refused`].
@@ -185,8 +193,8 @@ impl KvClient {
         let client = random().ok_or(KvError::Nonsense)?;
         let attempt = config.attempt;
         let shared = Arc::new(ClientShared {
-            started: CallWindow::fixed(WINDOW, config.timeout),
-            sent: CallWindow::new(WINDOW, config.timeout),
+            started: WRITES_MAX.map(|it| CallWindow::fixed(it, config.timeout)),
+            sent: WRITES_MAX.map(|it| CallWindow::new(it, config.timeout)),
             router: Router::new(seeds, config, wire_version::<u64>()),
             client,
             attempt,
@@ -291,27 +299,9 @@ impl KvClient {
     /// # Cancel safety
     /// As [`KvClient::put`].
     pub async fn execute(&self, cmd: Cmd) -> Result<Answer, KvError> {
-        let mut place = self.shared.started.enter();
+        let mut place = self.shared.started[size_class(cmd.bytes())].enter();
         place.ready().await;
-        let (mut slot, timeout) = (self.shared.sent.enter(), self.shared.router.timeout());
-        let left = match tokio::time::timeout(timeout, slot.ready()).await {
-            Ok(waited) if waited < timeout => timeout - waited,
-            _ => {
-                let why = "earlier writes have timed out, and this one was not sent".into();
-                return Err(KvError::Unavailable { tried: 0, why });
-            }
-        };
-        let ticket = self.shared.window.take().await;
-        slot.on_sent();
-        let request = Request {
-            client: self.shared.client,
-            seq: ticket.key.seq,
-            ack_below: ticket.key.ack_below,
-            cmd,
-        };
-        let answer = self.shared.write_within(&request, left).await;
-        drop(ticket);
-        slot.finish();
+        let answer = self.shared.execute(cmd).await;
         place.finish();
         match answer? {
             Answer::Refused(Refusal::SessionExpired | Refusal::Stale) => {
@@ -484,6 +474,37 @@ impl ClientShared {
         self.seen.fetch_max(index, Ordering::Relaxed);
     }
 
+    /// Sends a command in this session, once the windows have room for it.
+    async fn execute(&self, cmd: Cmd) -> Result<Answer, KvError> {
+        let unsent = || KvError::Unavailable {
+            tried: 0,
+            why: "earlier writes have timed out, and this one was not sent".into(),
+        };
+        let (mut slot, timeout) = (
+            self.sent[size_class(cmd.bytes())].enter(),
+            self.router.timeout(),
+        );
+        let left = match tokio::time::timeout(timeout, slot.ready()).await {
+            Ok(waited) if waited < timeout => timeout - waited,
+            _ => return Err(unsent()),
+        };
+        let mut request = Request::without_session(cmd);
+        let mut span = WINDOW;
+        let answer = loop {
+            let ticket = self.window.take(span, timeout).await.ok_or_else(unsent)?;
+            slot.on_sent();
+            let key = ticket.key;
+            (request.client, request.seq, request.ack_below) = (key.client, key.seq, key.ack_below);
+            match self.write_within(&request, left).await {
+                // The refusal is final for this sequence number, so a new one is safe.
+                Ok(Answer::Refused(Refusal::SessionFull)) if span > 1 => span = ticket.on_full(),
+                answer => break answer.inspect(|answer| ticket.on_answer(answer)),
+            }
+        };
+        slot.finish();
+        answer
+    }
+
     /// Sends a request to the leader, with retries. Records the response's log index as seen by
     /// this session, so that later sequential reads return a state that is at least as new.
     async fn write(&self, request: &Request) -> Result<Answer, KvError> {
@@ -519,9 +540,4 @@ fn random() -> Option<u128> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).ok()?;
     Some(u128::from_be_bytes(bytes).max(1))
-}
-
-/// Returns true if the failed call was certainly not executed.
-fn is_unexecuted(error: &RpcError) -> bool {
-    !error.maybe_executed()
 }

@@ -1,7 +1,7 @@
 //! What only aqueduct's own crates use. It has no stable API.
 
 pub use crate::msg::codec::fingerprint::Fingerprint;
-pub use crate::msg::tokio::window::{CallSlot, CallWindow};
+pub use crate::msg::tokio::window::{CallSlot, CallWindow, connection_class, size_class};
 use crate::msg::tokio::{RpcClient, RpcServer};
 
 /// The connections that [`reserve_for_nodes`] adds.

@@ -16,6 +16,7 @@ mod operations;
 mod overload;
 mod processes;
 mod recovery;
+mod routing;
 mod scripted;
 pub(crate) mod sim;
 mod store;

@@ -20,7 +20,9 @@ use crate::error::NodeError;
 use crate::machine::{MESSAGE_BYTES_MAX, Outcome, StateMachine, Write};
 use crate::membership::{Member, Stamp};
 use crate::replica::{Ack, Read, Rejection};
-use crate::wire::{BODY_BYTES_MAX, Frame, LINK, LINK_V1, REACH, READ, STATUS, VERSION, WRITE};
+use crate::wire::{
+    BODY_BYTES_MAX, Frame, LINK, LINK_V1, REACH, READ, STATUS, VERSION, WRITE, wants_other_chain,
+};
 
 const HANDLERS_MAX: usize = 4_096;
 /// Requests above 64 KiB that are held in memory at once. Others wait under flow control.
@@ -88,8 +90,20 @@ impl<S: StateMachine> ReplicaService<S> {
         }
     }
 
+    /// Refuses a caller whose control plane has sent it to an address that this replica has too.
+    fn check_chain(&self, cx: &CallCx) -> Result<(), Status> {
+        let membership = self.shared.membership.borrow();
+        match &*membership {
+            Some((chain, _)) if wants_other_chain(&cx.peer, chain.id) => Err(refused(
+                "this replica belongs to another chain of that name",
+            )),
+            _ => Ok(()),
+        }
+    }
+
     async fn dispatch(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
         self.check_key(cx)?;
+        self.check_chain(cx)?;
         let method = cx.method;
         let _permit = match body.is_buffered() || matches!(method, LINK | LINK_V1) {
             true => None,

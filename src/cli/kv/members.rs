@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use aqueduct_kv::{Consistency, KvClient, NodeStatus, Probe};
+use aqueduct_kv::{Consistency, KvClient, NodeReport, NodeStatus, Probe};
 use serde_json::json;
 
 use super::cli::{Members, Nodes, check_address};
@@ -81,13 +81,18 @@ impl Cluster {
 
     /// Returns the status of a node that has applied everything committed so far.
     async fn current(&self) -> Result<NodeStatus, Box<dyn Error>> {
+        Ok(self.current_node().await?.1)
+    }
+
+    /// Like [`Cluster::current`], with that node's address in `--nodes`.
+    async fn current_node(&self) -> Result<(&str, NodeStatus), Box<dyn Error>> {
         let revision = self.revision().await?;
         for address in &self.nodes.nodes {
             let status = self.client.status(address).await.ok();
             if let Some(status) =
                 status.filter(|it| it.applied_index >= revision && it.leader.is_some())
             {
-                return Ok(status);
+                return Ok((address, status));
             }
         }
         Err("no node in --nodes is up to date".into())
@@ -154,9 +159,10 @@ impl Cluster {
         let (wanted, mut said) = (self.revision().await?, String::new());
         loop {
             self.check_not_refused(id).await?;
-            let news = match self.client.status(address).await {
-                Ok(it) if it.id != id => return self.check_destination(id, address).await,
-                Ok(it) if it.applied_index >= wanted && self.is_same_cluster(address).await => {
+            let at = self.locate(id, address).await;
+            let news = match self.client.status(at).await {
+                Ok(it) if it.id != id => return self.check_destination(id, at).await,
+                Ok(it) if it.applied_index >= wanted && self.is_same_cluster(at).await => {
                     return Ok(());
                 }
                 Ok(it) => format!(
@@ -173,14 +179,25 @@ impl Cluster {
         }
     }
 
-    /// Returns the address of the leader, as a node in `--nodes` knows it.
-    async fn leader(&self) -> Option<String> {
+    /// Returns the address at which to ask a member. That is its stored one, unless only an address
+    /// in `--nodes` leads to it from this host.
+    async fn locate<'a>(&'a self, id: u64, stored: &'a str) -> &'a str {
+        let listed = self.nodes.nodes.iter().map(String::as_str);
+        for address in [stored].into_iter().chain(listed) {
+            let status = self.client.status(address).await;
+            if status.is_ok_and(|it| it.id == id) && self.is_same_cluster(address).await {
+                return address;
+            }
+        }
+        stored
+    }
+
+    async fn leader_report(&self) -> Option<NodeReport> {
         let status = self.current().await.ok()?;
-        let leader = status
-            .nodes
-            .into_iter()
-            .find(|(id, _)| Some(*id) == status.leader);
-        leader.map(|(_, address)| address)
+        let (id, stored) = status.nodes.iter().find(|it| Some(it.0) == status.leader)?;
+        let address = self.locate(*id, stored).await;
+        let report = self.client.report(address).await.ok()?;
+        self.is_same_cluster(address).await.then_some(report)
     }
 
     async fn founding_id(&self, address: &str) -> Option<u128> {
@@ -190,8 +207,8 @@ impl Cluster {
     /// Returns whether the node at `address` belongs to this cluster, by comparing the random IDs
     /// chosen when their clusters were created. Returns true if either ID is unknown.
     async fn is_same_cluster(&self, address: &str) -> bool {
-        let ours = match self.leader().await {
-            Some(leader) => self.founding_id(&leader).await,
+        let ours = match self.current_node().await.ok() {
+            Some((listed, _)) => self.founding_id(listed).await,
             None => None,
         };
         ours.zip(self.founding_id(address).await)
@@ -199,15 +216,8 @@ impl Cluster {
     }
 
     async fn check_not_refused(&self, id: u64) -> Done {
-        let Some(leader) = self.leader().await else {
-            return Ok(());
-        };
-        let mut problems = self
-            .client
-            .report(&leader)
-            .await
-            .into_iter()
-            .flat_map(|it| it.problems);
+        let report = self.leader_report().await;
+        let mut problems = report.into_iter().flat_map(|it| it.problems);
         match problems.find(|problem| problem.id == id && problem.is_refused) {
             Some(problem) => Err(format!(
                 "node {id} is a learner now, but is {}. Stop it, move its directory away, and run `kv replace-member {id}`",

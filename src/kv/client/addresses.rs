@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 /// The maximum number of addresses that are kept in addition to the seed addresses, which the
 /// application supplied.
-const LEARNED_MAX: usize = 64;
+pub(super) const LEARNED_MAX: usize = 64;
 
 /// The seed addresses, which are never removed, and the addresses learned from member lists and
 /// leader redirects.
@@ -24,6 +24,10 @@ impl Addresses {
     /// Returns the address to try next.
     pub(super) fn current(&self) -> Option<String> {
         self.order.front().cloned()
+    }
+
+    pub(super) fn contains(&self, address: &str) -> bool {
+        self.order.iter().any(|known| known == address)
     }
 
     pub(super) fn all(&self) -> Vec<String> {

@@ -2,34 +2,25 @@
 //!
 //! A request that any node can serve is tried at one node after another. A request for the leader
 //! goes to the last known leader. If that node is slow to respond, the client asks all other nodes
-//! for a new leader. They respond as soon as they know one, so the client fails over as fast as the
+//! for a new leader. They respond as soon as there is one, so the client fails over as fast as the
 //! cluster does.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use aqueduct_net::tokio::Stream;
-use aqueduct_proto::config::Keepalive;
-use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
-use aqueduct_raft::is_client_compatible;
-use aqueduct_rpc::discovery::Names;
 use aqueduct_rpc::msg::tokio::RpcClient;
-use aqueduct_rpc::msg::{self, CallOptions, Codec, Hello, Mismatch, Postcard, RpcError};
-use aqueduct_rpc::task_clock::TaskClock;
+use aqueduct_rpc::msg::{Codec, Postcard, RpcError};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::JoinSet;
 
 use super::addresses::Addresses;
-use super::{ClientConfig, KvError, is_unexecuted};
-use crate::protocol::{
-    ANSWER_BYTES_MAX, LEADER, MEMBERS, NodeStatus, Outcome, REQUEST_BYTES_MAX, STATUS, WRITE,
-};
+use super::connections::{CallError, Connections, Deadline};
+use super::search::{Failures, find_leader};
+use super::{ClientConfig, KvError};
+use crate::protocol::{MEMBERS, NodeStatus, Outcome, REQUEST_BYTES_MAX};
 
 /// The backoff after the second failed attempt. It doubles with each further failure, up to
 /// `BACKOFF_MAX`.
@@ -40,14 +31,6 @@ const PREFERRED_NODE_BACKOFF: Duration = Duration::from_secs(5);
 /// The minimum time to wait for the leader's response before asking the other nodes for a new
 /// leader. The client waits four times the usual latency if that is longer.
 const LEADER_SEARCH_DELAY_MIN: Duration = Duration::from_millis(100);
-/// Keep-alive settings that detect a dead node after two seconds of silence.
-const KEEPALIVE: Keepalive = Keepalive {
-    idle: Duration::from_secs(1),
-    interval: Duration::from_millis(250),
-    count: 4,
-};
-/// How often a node is pinged before its silence ends a write. One lost packet must not end it.
-const PINGS_PER_ATTEMPT: u32 = 4;
 const NO_ADDRESS: &str = "no node address is known";
 
 /// The kind of node that can serve a request.
@@ -61,19 +44,10 @@ pub(super) enum Target {
     Leader,
 }
 
-/// A client's connections to the nodes of a cluster. Clones share them.
-#[derive(Clone, Debug)]
-pub(super) struct Router {
-    shared: Arc<Shared>,
-}
-
+/// Chooses the node for each attempt.
 #[derive(Debug)]
-struct Shared {
-    config: ClientConfig,
-    /// The message version that the nodes expect.
-    wire: AtomicU16,
-    clock: TaskClock,
-    names: Names,
+pub(super) struct Router {
+    nodes: Arc<Connections>,
     known: Mutex<RouteState>,
 }
 
@@ -82,37 +56,18 @@ struct RouteState {
     addresses: Addresses,
     /// The smoothed latency of requests to the leader.
     latency: Duration,
-    open: BTreeMap<String, RpcClient>,
     /// The time until which the preferred node is skipped, after a failed attempt there.
     skip_preferred_until: Time,
     /// The last refusal in the latest call that ended in [`KvError::Unknown`].
     last_refusal: Option<String>,
 }
 
-/// The time limits of one attempt.
-#[derive(Clone, Copy, Debug)]
-struct Deadline {
-    /// The timeout of each step: connecting, waiting for the response, and finding a new leader.
-    step: Duration,
-    /// The deadline of the whole call.
-    end: Time,
-}
-
-impl Deadline {
-    /// Returns the timeout for a step of an attempt, such as connecting, that starts at `now`. It
-    /// never extends past the call's deadline.
-    fn left(self, now: Time) -> Duration {
-        self.step.min(self.end - now)
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-enum CallError {
-    /// One side does not trust the other's key. Retrying does not help.
-    #[error("{0}")]
-    Key(String),
-    #[error(transparent)]
-    Rpc(#[from] RpcError),
+/// A request, and the addresses at which it has failed.
+struct Call {
+    method: u16,
+    body: Bytes,
+    target: Target,
+    failures: Failures,
 }
 
 /// The source of a failure, in ascending order of priority. A call that fails reports its most
@@ -138,48 +93,39 @@ struct AttemptError {
 
 impl Router {
     pub(super) fn new(addresses: Vec<String>, config: ClientConfig, wire: u16) -> Self {
+        let nodes = Arc::new(Connections::new(addresses.clone(), config, wire));
         let known = Mutex::new(RouteState {
             addresses: Addresses::new(addresses),
             latency: Duration::ZERO,
-            open: BTreeMap::new(),
             skip_preferred_until: Time::ZERO,
             last_refusal: None,
         });
-        let shared = Shared {
-            config,
-            wire: AtomicU16::new(wire),
-            names: Names::default(),
-            clock: TaskClock::start(),
-            known,
-        };
-        Router {
-            shared: Arc::new(shared),
-        }
+        Router { nodes, known }
     }
 
     /// Returns the total timeout of a call, including retries.
     pub(super) fn timeout(&self) -> Duration {
-        self.shared.config.timeout
+        self.nodes.config.timeout
     }
 
     pub(super) fn last_refusal(&self) -> Option<String> {
-        self.shared.known().last_refusal.clone()
+        self.known().last_refusal.clone()
     }
 
     pub(super) fn transport(&self) -> &aqueduct_proto::Config {
-        &self.shared.config.transport
+        &self.nodes.config.transport
     }
 
     /// Returns all known addresses, in the order in which they are tried.
     pub(super) fn addresses(&self) -> Vec<String> {
-        self.shared.known().addresses.all()
+        self.known().addresses.all()
     }
 
     pub(super) async fn connect(&self, address: &str) -> Result<RpcClient, RpcError> {
-        let limit = self.shared.config.attempt;
-        let connected = self.shared.connect_within(address, limit).await;
+        let wait = self.nodes.wait(self.nodes.config.attempt);
+        let connected = self.nodes.member(address, wait).await;
         connected.map_err(|error| match error {
-            CallError::Key(why) => RpcError::NotSent(why),
+            CallError::Key(why) | CallError::Unchecked(why) => RpcError::NotSent(why),
             CallError::Rpc(error) => error,
         })
     }
@@ -206,54 +152,40 @@ impl Router {
         mut attempt: Duration,
         timeout: Duration,
     ) -> Result<A, KvError> {
-        let body = Postcard.encode(request).map_err(|_| KvError::Nonsense)?;
-        if body.len() > REQUEST_BYTES_MAX {
-            let what = format!(
-                "the request has {} bytes; the limit is {REQUEST_BYTES_MAX}",
-                body.len()
-            );
-            return Err(KvError::Invalid(what));
-        }
-        let end = self.shared.clock.now() + timeout;
+        let mut call = Call::new(method, request, target)?;
+        let end = self.nodes.clock.now() + timeout;
         let (mut is_unknown, mut refusal) = (false, None);
         let (mut tried, mut why) = (0, NO_ADDRESS.to_owned());
         let (mut cause, mut untrusted) = (Cause::NoResponse, BTreeSet::new());
         let mut backoff = Duration::ZERO;
         loop {
-            let left = end - self.shared.clock.now();
+            let left = end - self.nodes.clock.now();
             let near = self
                 .preferred_node()
                 .filter(|_| tried == 0 && target != Target::Leader);
-            let address = near.or_else(|| self.shared.known().addresses.current());
+            let address = near.or_else(|| self.known().addresses.current());
             let all_untrusted =
                 !untrusted.is_empty() && self.addresses().iter().all(|it| untrusted.contains(it));
             let Some(address) = address.filter(|_| !left.is_zero() && !all_untrusted) else {
                 if !is_unknown {
                     return Err(KvError::Unavailable { tried, why });
                 }
-                self.shared.known().last_refusal = refusal;
+                self.known().last_refusal = refusal;
                 return Err(KvError::Unknown);
             };
             tried += 1;
-            // If any node can serve the request, keep the first attempts short. A node that has
-            // just crashed sends no error, so only the timeout moves the client on to the next
-            // node.
-            let step = match target {
-                Target::Any => (attempt / 4 * tried).min(attempt),
-                Target::Watcher | Target::Leader => attempt,
-            };
-            let (wait, begun) = (Deadline { step, end }, self.shared.clock.now());
-            let failed = match self
-                .try_once(&address, method, body.clone(), target, wait)
-                .await
-            {
+            let (wait, begun) = (
+                self.deadline(target, attempt, tried, end),
+                self.nodes.clock.now(),
+            );
+            let failed = match self.try_once(&address, &mut call, wait).await {
                 Ok(answer) => return answer,
                 Err(failed) => failed,
             };
             tracing::debug!(address, why = failed.why, "asking another node");
             // An attempt that used three quarters of its time counts as timed out, because a node
             // abandons a read at that point.
-            if target != Target::Watcher && self.shared.clock.now() - begun >= attempt / 4 * 3 {
+            if target != Target::Watcher && self.nodes.clock.now() - begun >= attempt / 4 * 3 {
                 attempt = attempt.saturating_mul(2).min(self.timeout()).max(attempt);
             }
             is_unknown |= target == Target::Leader && !failed.is_unexecuted;
@@ -264,15 +196,11 @@ impl Router {
             if failed.cause == Cause::Key {
                 untrusted.insert(address.clone());
             }
-            if target != Target::Leader && self.shared.config.near.as_ref() == Some(&address) {
-                self.shared.known().skip_preferred_until =
-                    self.shared.clock.now() + PREFERRED_NODE_BACKOFF;
+            if target != Target::Leader && self.nodes.config.near.as_ref() == Some(&address) {
+                self.known().skip_preferred_until = self.nodes.clock.now() + PREFERRED_NODE_BACKOFF;
             }
-            self.shared
-                .known()
-                .addresses
-                .fail_over(&address, failed.next);
-            tokio::time::sleep(backoff.min(end - self.shared.clock.now())).await;
+            self.known().addresses.fail_over(&address, failed.next);
+            tokio::time::sleep(backoff.min(end - self.nodes.clock.now())).await;
             backoff = (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         }
     }
@@ -280,20 +208,18 @@ impl Router {
     /// Fetches the member list from one node after another until the leader responds. A
     /// non-leader's list may be outdated, because that node may have been removed long ago.
     pub(super) async fn sync_members(&self) -> Result<(), KvError> {
-        let wait = self.shared.wait(self.shared.config.attempt);
+        let wait = self.nodes.wait(self.nodes.config.attempt);
         let (mut tried, mut outcome) = (0, Err(NO_ADDRESS.to_owned()));
-        let all = self.shared.known().addresses.all();
+        let all = self.known().addresses.all();
         for address in all {
-            if self.shared.clock.now() >= wait.end {
+            if self.nodes.clock.now() >= wait.end {
                 break;
             }
             tried += 1;
-            let pending = self.try_once(&address, STATUS, Bytes::new(), Target::Any, wait);
-            match pending.await {
-                Ok(Ok(status)) if self.learn(&status) => return Ok(()),
-                Ok(Ok(_)) => outcome = Ok(()),
-                Ok(Err(error)) => return Err(error),
-                Err(failed) => outcome = outcome.or(Err(failed.why)),
+            match self.nodes.status(&address, wait).await {
+                Ok(status) if self.learn(&status) => return Ok(()),
+                Ok(_) => outcome = Ok(()),
+                Err(error) => outcome = outcome.or(Err(format!("{address}: {error}"))),
             }
         }
         outcome.map_err(|why| KvError::Unavailable { tried, why })
@@ -303,7 +229,7 @@ impl Router {
     /// leader's list is trusted to remove addresses.
     fn learn(&self, status: &NodeStatus) -> bool {
         let members = || status.nodes.iter().map(|(_, address)| address);
-        let known = &mut self.shared.known().addresses;
+        let known = &mut self.known().addresses;
         let leads = status.leader == Some(status.id) && status.has_quorum;
         if leads {
             known.retain(|address| members().any(|member| member == address));
@@ -316,8 +242,8 @@ impl Router {
 
     /// Returns the preferred node, unless an attempt there has recently failed.
     fn preferred_node(&self) -> Option<String> {
-        let near = self.shared.config.near.clone();
-        near.filter(|_| self.shared.known().skip_preferred_until <= self.shared.clock.now())
+        let near = self.nodes.config.near.clone();
+        near.filter(|_| self.known().skip_preferred_until <= self.nodes.clock.now())
     }
 
     /// Sends a request to one specific node, without retries.
@@ -327,55 +253,73 @@ impl Router {
         method: u16,
         request: &impl Serialize,
     ) -> Result<A, KvError> {
-        let body = Postcard.encode(request).map_err(|_| KvError::Nonsense)?;
-        let wait = self.shared.wait(self.shared.config.attempt);
-        let answer = self.try_once(address, method, body, Target::Any, wait);
+        let mut call = Call::new(method, request, Target::Any)?;
+        let wait = self.nodes.wait(self.nodes.config.attempt);
+        let answer = self.try_once(address, &mut call, wait);
         answer.await.unwrap_or_else(|failed| {
             let (tried, why) = (1, failed.why);
             Err(KvError::Unavailable { tried, why })
         })
     }
 
+    /// Returns the time limits of a call's attempt, whose number `tried` starts at 1.
+    fn deadline(&self, target: Target, attempt: Duration, tried: u32, end: Time) -> Deadline {
+        // If any node can serve the request, keep the first attempts short. A node that has just
+        // crashed sends no error, so only the timeout moves the client on to the next node.
+        let (short, usual) = (
+            (attempt / 4 * tried).min(attempt),
+            self.nodes.config.attempt,
+        );
+        let (connect, step) = match target {
+            Target::Any => (short, short),
+            Target::Watcher => (usual.max(usual / 4 * tried), attempt),
+            Target::Leader => (attempt, attempt),
+        };
+        Deadline { connect, step, end }
+    }
+
     /// Makes one attempt. The outer error may be retried; the inner result is final.
     async fn try_once<A: DeserializeOwned>(
         &self,
         address: &str,
-        method: u16,
-        body: Bytes,
-        target: Target,
+        call: &mut Call,
         wait: Deadline,
     ) -> Result<Result<A, KvError>, AttemptError> {
-        let begun = self.shared.clock.now();
-        let call = self.shared.call(address, method, body, wait);
-        let outcome = match target {
-            Target::Any | Target::Watcher => call.await,
+        let begun = self.nodes.clock.now();
+        let sending = self
+            .nodes
+            .call(address, call.method, call.body.clone(), wait);
+        let outcome = match call.target {
+            Target::Any | Target::Watcher => sending.await,
             Target::Leader => tokio::select! {
                 biased;
-                outcome = call => outcome,
-                leader = self.find_leader_after_delay(address, wait.step) => return Err(AttemptError {
-                    why: format!("{address} does not answer, and {leader} leads now"),
-                    cause: Cause::NoResponse,
-                    is_refusal: false,
-                    is_unexecuted: false,
-                    next: Some(leader),
-                }),
+                outcome = sending => outcome,
+                leader = self.find_leader_after_delay(address, wait.step, &mut call.failures) => {
+                    return Err(AttemptError {
+                        why: format!("{address} does not answer, and {leader} leads now"),
+                        cause: Cause::NoResponse,
+                        is_refusal: false,
+                        is_unexecuted: false,
+                        next: Some(leader),
+                    });
+                }
             },
         };
         let is_refusal = matches!(outcome, Ok(Outcome::Failed(_) | Outcome::NoQuorum));
         let cause = match outcome {
             Ok(_) => Cause::Response,
             Err(CallError::Key(_)) => Cause::Key,
-            Err(CallError::Rpc(_)) => Cause::NoResponse,
+            Err(_) => Cause::NoResponse,
         };
         let excluded = match &outcome {
-            Ok(outcome) if may_serve_soon(method, outcome) => "",
+            Ok(outcome) if may_serve_soon(call.method, outcome) => "",
             _ => address,
         };
-        let (why, is_unexecuted, next) = match outcome {
+        let (why, is_unexecuted, named) = match outcome {
             Ok(Outcome::Done(answer)) => {
-                if target == Target::Leader {
-                    let took = self.shared.clock.now() - begun;
-                    let mut known = self.shared.known();
+                if call.target == Target::Leader {
+                    let took = self.nodes.clock.now() - begun;
+                    let mut known = self.known();
                     known.latency = (known.latency * 7 + took) / 8;
                 }
                 return Ok(Ok(answer));
@@ -386,29 +330,25 @@ impl Router {
                     "knows no leader; a majority is unreachable, or the cluster is not formed";
                 (format!("{address} {why}"), true, None)
             }
-            Ok(Outcome::NotLeader(next)) => (format!("{address} is not the leader"), true, next),
-            Ok(Outcome::Superseded(next)) => {
-                (format!("{address} is no longer the leader"), false, next)
+            Ok(Outcome::NotLeader(named)) => (format!("{address} is not the leader"), true, named),
+            Ok(Outcome::Superseded(named)) => {
+                (format!("{address} is no longer the leader"), false, named)
             }
             Ok(Outcome::NoQuorum) => (format!("{address} cannot reach a majority"), true, None),
             Ok(Outcome::Failed(why)) => (why, false, None),
-            Err(CallError::Key(why)) => (format!("{address}: {why}"), true, None),
-            Err(CallError::Rpc(error)) => {
-                if !matches!(error, RpcError::Remote(_)) {
-                    self.shared.known().open.remove(address);
-                }
-                (format!("{address}: {error}"), is_unexecuted(&error), None)
-            }
+            Err(error) => (
+                format!("{address}: {error}"),
+                self.on_error(address, call, &error),
+                None,
+            ),
         };
-        let next = match next {
-            None if target == Target::Leader => {
-                let others = self.shared.known().addresses.others(excluded);
-                let seeking = self.other_leader(others, excluded);
-                let left = wait.left(self.shared.clock.now());
-                let sought = tokio::time::timeout(left, seeking).await;
-                sought.ok().flatten()
-            }
-            next => next,
+        call.failures.insert(address.to_owned(), why.clone());
+        let next = self
+            .next_address(call, named.as_ref(), excluded, wait)
+            .await;
+        let why = match named.and_then(|named| call.failures.get(&named)) {
+            Some(failure) => format!("{why}, and the leader's address has failed: {failure}"),
+            None => why,
         };
         Err(AttemptError {
             why,
@@ -419,16 +359,52 @@ impl Router {
         })
     }
 
+    /// Gives up a connection that may be broken. Returns true if the call was not executed.
+    fn on_error(&self, address: &str, call: &Call, error: &CallError) -> bool {
+        let CallError::Rpc(error) = error else {
+            return true;
+        };
+        if !matches!(error, RpcError::Remote(_)) {
+            self.nodes.forget(address, call.body.len());
+        }
+        !error.maybe_executed()
+    }
+
+    /// Returns where the leader is, after a failed attempt. The address that the node has `named`
+    /// saves a search, unless it is new or has failed.
+    async fn next_address(
+        &self,
+        call: &mut Call,
+        named: Option<&String>,
+        excluded: &str,
+        wait: Deadline,
+    ) -> Option<String> {
+        let known = named.filter(|it| self.known().addresses.contains(it));
+        let named = known.filter(|it| !call.failures.contains_key(*it));
+        if named.is_some() || call.target != Target::Leader {
+            return named.cloned();
+        }
+        let others = self.known().addresses.others(excluded);
+        let seeking = find_leader(&self.nodes, others, excluded, &mut call.failures);
+        let left = wait.step.min(wait.end - self.nodes.clock.now());
+        tokio::time::timeout(left, seeking).await.ok().flatten()
+    }
+
     /// Gives the node at `address` time to respond, and then looks for a different leader. Never
     /// completes if there is none.
-    async fn find_leader_after_delay(&self, address: &str, mut step: Duration) -> String {
-        let latency = self.shared.known().latency;
+    async fn find_leader_after_delay(
+        &self,
+        address: &str,
+        mut step: Duration,
+        failures: &mut Failures,
+    ) -> String {
+        let latency = self.known().latency;
         tokio::time::sleep(LEADER_SEARCH_DELAY_MIN.max(latency * 4)).await;
-        let mut asked = self.shared.known().addresses.others(address);
+        let mut asked = self.known().addresses.others(address);
         loop {
             let round = tokio::time::sleep(step);
-            let seeking = tokio::time::timeout(step, self.other_leader(asked, address));
-            if let Ok(Some(leader)) = seeking.await {
+            let seeking = find_leader(&self.nodes, asked, address, failures);
+            if let Ok(Some(leader)) = tokio::time::timeout(step, seeking).await {
                 return leader;
             }
             round.await;
@@ -437,128 +413,27 @@ impl Router {
         }
     }
 
-    /// Asks these nodes for the leader, and returns the first address reported. `except` is an
-    /// address to ignore as leader, or empty to ignore none. Returns `None` if all the requests
-    /// fail.
-    async fn other_leader(&self, asked: Vec<String>, except: &str) -> Option<String> {
-        let request = Postcard.encode(&Some(except)).ok()?;
-        let mut pending = JoinSet::new();
-        for address in asked {
-            let (shared, request) = (Arc::clone(&self.shared), request.clone());
-            pending.spawn(async move {
-                let wait = shared.wait(shared.config.timeout);
-                let answer = shared.call(&address, LEADER, request, wait).await;
-                match answer {
-                    Ok(Outcome::Done(leader)) => Some(leader),
-                    _ => None,
-                }
-            });
-        }
-        while let Some(answer) = pending.join_next().await {
-            if let Ok(Some(leader)) = answer {
-                return Some(leader);
-            }
-        }
-        None
+    fn known(&self) -> MutexGuard<'_, RouteState> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Shared {
-    /// Returns the time limits of a call that starts now.
-    fn wait(&self, step: Duration) -> Deadline {
-        let end = self.clock.now() + self.config.timeout;
-        Deadline { step, end }
-    }
-
-    async fn call<A: DeserializeOwned>(
-        &self,
-        address: &str,
-        method: u16,
-        body: Bytes,
-        wait: Deadline,
-    ) -> Result<Outcome<A>, CallError> {
-        let client = self
-            .connect_within(address, wait.left(self.clock.now()))
-            .await?;
-        let left = wait.end - self.clock.now();
-        // A write takes as long as its replication does, and repeating it at the same leader would
-        // only replicate it twice.
-        let is_write = method == WRITE;
-        let options = CallOptions {
-            timeout: Some(if is_write { left } else { left.min(wait.step) }),
-            ..CallOptions::default()
-        };
-        let stall = wait.step.max(self.config.attempt);
-        let late = RpcError::Deadline {
-            maybe_executed: true,
-        };
-        let answer = tokio::select! {
-            biased;
-            answer = client.call_extended(method, body, &options, Some(stall)) => answer,
-            () = silence(&client, wait.step), if is_write => Err(late),
-            () = tokio::time::sleep(left) => Err(late),
-        }?;
-        let decoded = Postcard.decode(&answer);
-        decoded.map_err(|error| RpcError::Protocol(error.to_string()).into())
-    }
-
-    async fn connect_within(&self, address: &str, limit: Duration) -> Result<RpcClient, CallError> {
-        let connected = tokio::time::timeout(limit, self.connection(address)).await;
-        connected.unwrap_or_else(|_| Err(RpcError::NotSent("connecting timed out".into()).into()))
-    }
-
-    async fn connection(&self, address: &str) -> Result<RpcClient, CallError> {
-        let open = self.known().open.get(address).cloned();
-        if let Some(open) = open.filter(RpcClient::is_open) {
-            return Ok(open);
+impl Call {
+    fn new(method: u16, request: &impl Serialize, target: Target) -> Result<Self, KvError> {
+        let body = Postcard.encode(request).map_err(|_| KvError::Nonsense)?;
+        if body.len() > REQUEST_BYTES_MAX {
+            let what = format!(
+                "the request has {} bytes; the limit is {REQUEST_BYTES_MAX}",
+                body.len()
+            );
+            return Err(KvError::Invalid(what));
         }
-        let client = match self.open(address).await {
-            Err(CallError::Rpc(RpcError::WrongPeer(Mismatch::Wire { got, want })))
-                if is_client_compatible(got, want) =>
-            {
-                self.wire.store(got, Ordering::Relaxed);
-                self.open(address).await?
-            }
-            opened => opened?,
-        };
-        self.known().open.insert(address.to_owned(), client.clone());
-        Ok(client)
-    }
-
-    async fn open(&self, address: &str) -> Result<RpcClient, CallError> {
-        let hello = Hello {
-            cluster: self.config.cluster,
-            wire: self.wire.load(Ordering::Relaxed),
-            service: "kv client".into(),
-            ..Hello::default()
-        };
-        let config = msg::ClientConfig {
-            answer_max: ANSWER_BYTES_MAX,
-            ..msg::ClientConfig::default()
-        };
-        let not_sent = |error: io::Error| match error.kind() {
-            io::ErrorKind::PermissionDenied if self.config.transport.is_secure() => {
-                CallError::Key(error.to_string())
-            }
-            _ => RpcError::NotSent(error.to_string()).into(),
-        };
-        let addresses = self.names.resolve(address).await.map_err(not_sent)?;
-        let stream = Stream::connect_with(&addresses[..], &self.config.transport)
-            .await
-            .map_err(not_sent)?;
-        stream.set_keepalive(Some(KEEPALIVE)).map_err(not_sent)?;
-        // The server checks this side's key only after `connect` has returned. Keep a second handle
-        // to the stream, to learn whether a later failure was a rejected key.
-        let probe = stream.blocking().try_clone().map_err(not_sent)?;
-        let client = RpcClient::over(stream, hello, config).await;
-        client.map_err(|error| match probe.failure() {
-            Some(CloseReason::Secure(why)) => not_sent(io::Error::new(why.kind(), why)),
-            _ => error.into(),
+        Ok(Call {
+            method,
+            body,
+            target,
+            failures: Failures::new(),
         })
-    }
-
-    fn known(&self) -> MutexGuard<'_, RouteState> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -570,19 +445,5 @@ fn may_serve_soon<A>(method: u16, outcome: &Outcome<A>) -> bool {
         // A healthy leader refuses a membership change while another is in progress.
         Outcome::Failed(_) => method == MEMBERS,
         _ => false,
-    }
-}
-
-/// Completes once no packet has arrived from the node for `limit`, although it was pinged.
-async fn silence(client: &RpcClient, limit: Duration) {
-    loop {
-        for _ in 0..PINGS_PER_ATTEMPT {
-            tokio::time::sleep(limit / PINGS_PER_ATTEMPT).await;
-            client.send_ping();
-        }
-        let since_heard = client.health().evidence.and_then(|it| it.since_heard);
-        if since_heard.is_none_or(|since| since >= limit) {
-            return;
-        }
     }
 }

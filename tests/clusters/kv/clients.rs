@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use aqueduct_kv::{ClientConfig, Cmd, Consistency, Expect, KvClient, KvError};
+use aqueduct_kv::{
+    Answer, ClientConfig, Cmd, Consistency, Expect, KvClient, KvError, Limits, Op, Refusal, Txn,
+};
 use aqueduct_testkit::tier;
+use tokio::task::JoinSet;
 
 use crate::kv::cluster::{CLUSTER, Cluster, run};
 use crate::kv::members::silent_socket;
@@ -26,6 +29,55 @@ fn cancelled_writes_do_not_fill_session_response_cache() {
             }
         }
         client.put("a", "last").await.unwrap();
+    });
+}
+
+fn txn(then: Vec<Op>) -> Txn {
+    let (cmp, els) = (Vec::new(), Vec::new());
+    Txn { cmp, then, els }
+}
+
+/// The responses of either burst exceed the 1 MiB that a session caches.
+#[test]
+fn writes_wait_while_their_responses_fill_the_session() {
+    run(async {
+        let cluster = Cluster::of(1).await;
+        let client = cluster.client().await;
+        client.put("large", vec![7; 100_000]).await.unwrap();
+        let put = |key: String| Op::Put {
+            key: key.into(),
+            value: "x".into(),
+            lease: None,
+        };
+        let puts = (0..200).map(|n| Vec::from_iter((0..100).map(|it| put(format!("{n}/{it}")))));
+        let gets = (0..60).map(|_| {
+            vec![Op::Get {
+                key: "large".into(),
+            }]
+        });
+        for burst in [Vec::from_iter(puts), Vec::from_iter(gets)] {
+            let calls = JoinSet::from_iter(burst.into_iter().map(|ops| {
+                let client = client.clone();
+                async move { (ops.len(), client.txn(txn(ops)).await.unwrap()) }
+            }));
+            for (count, answer) in calls.join_all().await {
+                assert!(matches!(answer, Answer::Txn { results, .. } if results.len() == count));
+            }
+        }
+        assert_eq!(cluster.nodes[&1].status().records, 20_001);
+    });
+}
+
+#[test]
+fn write_fails_if_an_empty_session_has_no_room() {
+    run(async {
+        let (mut cluster, mut limits) = (Cluster::empty(), Limits::default());
+        limits.session_bytes = 0;
+        cluster.start_node_with(1, limits).await;
+        let initializing = cluster.nodes[&1].initialize(cluster.members());
+        initializing.await.unwrap();
+        let put = cluster.client().await.put("a", "1").await;
+        assert_eq!(put, Err(KvError::Refused(Refusal::SessionFull)));
     });
 }
 

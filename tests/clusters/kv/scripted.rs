@@ -8,8 +8,8 @@ use aqueduct::msg::tokio::{CallCx, RpcServer};
 use aqueduct::msg::{Codec, Hello, Postcard, ServerConfig};
 use aqueduct::tokio::{Endpoint, Listener};
 use aqueduct_kv::{
-    Answer, ClientConfig, Cmd, Consistency, Found, KvClient, KvNode, KvTypes, Mutex, NodeConfig,
-    Request, Versioned,
+    Answer, ClientConfig, Cmd, Consistency, Found, KvClient, KvError, KvNode, KvTypes, Mutex,
+    NodeConfig, Request, Versioned,
 };
 use aqueduct_raft::{RaftProfile, wire_version};
 use bytes::Bytes;
@@ -24,6 +24,11 @@ const READ: u16 = 0x0201;
 
 /// Starts a server that responds with `script`, and returns its address.
 async fn serve(script: fn(&CallCx, &[u8]) -> Bytes) -> String {
+    serve_unless(|_| false, script).await
+}
+
+/// Like [`serve`], but never responds to the requests that `is_stuck` selects.
+async fn serve_unless(is_stuck: fn(&[u8]) -> bool, script: fn(&CallCx, &[u8]) -> Bytes) -> String {
     let listener = Listener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let hello = Hello {
@@ -31,7 +36,12 @@ async fn serve(script: fn(&CallCx, &[u8]) -> Bytes) -> String {
         wire: wire_version::<u64>(),
         ..Hello::default()
     };
-    let answer = move |cx: CallCx, body: Bytes| std::future::ready(Ok(script(&cx, &body)));
+    let answer = move |cx: CallCx, body: Bytes| async move {
+        if is_stuck(&body) {
+            std::future::pending::<()>().await;
+        }
+        Ok(script(&cx, &body))
+    };
     let server = RpcServer::new(hello, ServerConfig::default(), answer);
     tokio::spawn(async move { server.serve(&listener).await });
     address
@@ -131,5 +141,30 @@ fn lock_is_acquired_if_holder_leaves_during_paginated_read() {
         });
         let held = client_of(nodes.await).lock("job", STEP_TIMEOUT * 10).await;
         assert_eq!(held.unwrap().token(), 10);
+    });
+}
+
+#[test]
+fn small_write_does_not_wait_for_large_ones_that_time_out() {
+    const TIMEOUT: Duration = Duration::from_secs(4);
+    run(async {
+        let written = |_: &CallCx, _: &[u8]| done((1_u64, Answer::Written { rev: 1 }));
+        let node = serve_unless(|body| body.len() > 1_000, written).await;
+        let mut config = ClientConfig::new(CLUSTER);
+        config.timeout = TIMEOUT;
+        let client = KvClient::without_session(vec![node], config).unwrap();
+        let large = async |delay| {
+            tokio::time::sleep(delay).await;
+            client.put("large", vec![7; 600_000]).await
+        };
+        let small = async {
+            assert_eq!(large(Duration::ZERO).await, Err(KvError::Unknown));
+            client.put("small", "1").await
+        };
+        tokio::select! {
+            biased;
+            ended = large(TIMEOUT * 3 / 4) => panic!("it waited for {ended:?}"),
+            small = small => assert_eq!(small, Ok(1)),
+        }
     });
 }

@@ -19,10 +19,30 @@ use aqueduct_proto::time::Time;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use crate::msg::Class;
 use crate::task_clock::TaskClock;
 
 /// Calls that keep waiting beyond their timeout get one slot in this many, so that none starves.
 const OVERDUE_INTERVAL: u64 = 16;
+/// A server processes only a few requests above this size at once.
+const LARGE_BYTES: usize = 64 << 10;
+
+/// Returns 0 for a request of up to 4 KiB, 1 for one of up to 64 KiB, and 2 for a larger one.
+///
+/// A window counts calls, and its limit suits only those of a similar size. A client therefore has
+/// one for each class, so that large calls that time out do not hold back small ones.
+pub fn size_class(bytes: usize) -> usize {
+    usize::from(bytes > 4 << 10) + usize::from(bytes > LARGE_BYTES)
+}
+
+/// Returns the connection for a request of this size. A large one fills the stream's send buffer,
+/// where others would wait behind it.
+pub fn connection_class(bytes: usize) -> Class {
+    match bytes > LARGE_BYTES {
+        true => Class::BULK,
+        false => Class::NORMAL,
+    }
+}
 
 /// When a call arrived, and its number.
 type Arrival = (Time, u64);

@@ -1,0 +1,354 @@
+//! A client's connections, and the check that they all lead to one cluster.
+//!
+//! The addresses that the application has listed define the cluster. Any other address comes from a
+//! node, and may lead elsewhere from this host, as a loopback address does. The node there must
+//! have the founding ID that the cluster reported last, so a client also follows a restore.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use aqueduct_net::tokio::Stream;
+use aqueduct_proto::config::Keepalive;
+use aqueduct_proto::error::CloseReason;
+use aqueduct_proto::time::Time;
+use aqueduct_raft::is_client_compatible;
+use aqueduct_rpc::discovery::Names;
+use aqueduct_rpc::internal::connection_class;
+use aqueduct_rpc::msg::tokio::RpcClient;
+use aqueduct_rpc::msg::{
+    self, CallOptions, Class, Codec, Hello, Mismatch, Postcard, RpcError, code,
+};
+use aqueduct_rpc::task_clock::TaskClock;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::ClientConfig;
+use crate::protocol::{ANSWER_BYTES_MAX, NodeReport, NodeStatus, Outcome, REPORT, STATUS, WRITE};
+
+/// Keep-alive settings that detect a dead node after two seconds of silence.
+const KEEPALIVE: Keepalive = Keepalive {
+    idle: Duration::from_secs(1),
+    interval: Duration::from_millis(250),
+    count: 4,
+};
+/// How often a node is pinged before its silence ends a write. One lost packet must not end it.
+const PINGS_PER_ATTEMPT: u32 = 4;
+
+#[derive(Debug)]
+pub(super) struct Connections {
+    pub(super) config: ClientConfig,
+    pub(super) clock: TaskClock,
+    listed: Vec<String>,
+    /// The message version that the nodes expect.
+    wire: AtomicU16,
+    names: Names,
+    state: Mutex<State>,
+    /// Lets a burst of large writes share the connection that the first one opens.
+    opening_bulk: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    open: BTreeMap<(String, Class), Connection>,
+    /// The founding ID in the latest report of a member.
+    founding: Option<u128>,
+}
+
+#[derive(Clone, Debug)]
+struct Connection {
+    client: RpcClient,
+    /// Whether the address is listed, or the node has shown the cluster's founding ID.
+    is_ours: Arc<AtomicBool>,
+    _reset: Option<Arc<ResetOnDrop>>,
+}
+
+/// Resets a connection for large writes once no call uses it. Closing it would deliver the rest of
+/// those that have timed out, and leave no bandwidth for later ones.
+#[derive(Debug)]
+struct ResetOnDrop(aqueduct_net::Stream);
+
+impl Drop for ResetOnDrop {
+    fn drop(&mut self) {
+        self.0.abort(0);
+    }
+}
+
+/// A new connection, and a second handle to its stream.
+type Opened = (RpcClient, aqueduct_net::Stream);
+
+/// The time limits of one attempt.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Deadline {
+    /// The timeout for connecting.
+    pub(super) connect: Duration,
+    /// The timeout of each further step: waiting for the response, and finding a new leader.
+    pub(super) step: Duration,
+    /// The deadline of the whole call.
+    pub(super) end: Time,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CallError {
+    /// One side does not trust the other's key. Retrying does not help.
+    #[error("{0}")]
+    Key(String),
+    /// The node is not known to belong to the cluster, so the request was not sent.
+    #[error("{0}")]
+    Unchecked(String),
+    #[error(transparent)]
+    Rpc(#[from] RpcError),
+}
+
+impl Connections {
+    pub(super) fn new(mut listed: Vec<String>, config: ClientConfig, wire: u16) -> Self {
+        listed.extend(config.near.clone());
+        Connections {
+            config,
+            clock: TaskClock::start(),
+            listed,
+            wire: AtomicU16::new(wire),
+            names: Names::default(),
+            state: Mutex::default(),
+            opening_bulk: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Returns the time limits of a call that starts now.
+    pub(super) fn wait(&self, step: Duration) -> Deadline {
+        let (connect, end) = (step, self.clock.now() + self.config.timeout);
+        Deadline { connect, step, end }
+    }
+
+    /// Calls a node of the cluster. STATUS and REPORT may go to any node, because they describe it.
+    pub(super) async fn call<A: DeserializeOwned>(
+        &self,
+        address: &str,
+        method: u16,
+        body: Bytes,
+        wait: Deadline,
+    ) -> Result<Outcome<A>, CallError> {
+        let class = connection_class(body.len());
+        let connection = self.connection(address, class, wait).await?;
+        if !matches!(method, STATUS | REPORT) && !connection.is_ours() {
+            self.check(&connection, wait).await?;
+        }
+        self.call_on(&connection.client, method, body, wait).await
+    }
+
+    /// Returns a connection to a node of the cluster.
+    pub(super) async fn member(
+        &self,
+        address: &str,
+        wait: Deadline,
+    ) -> Result<RpcClient, CallError> {
+        let connection = self.connection(address, Class::NORMAL, wait).await?;
+        if !connection.is_ours() {
+            self.check(&connection, wait).await?;
+        }
+        Ok(connection.client)
+    }
+
+    /// Returns the status of a node of the cluster. The addresses in it can then be checked.
+    pub(super) async fn status(
+        &self,
+        address: &str,
+        wait: Deadline,
+    ) -> Result<NodeStatus, CallError> {
+        self.check(&self.connection(address, Class::NORMAL, wait).await?, wait)
+            .await
+    }
+
+    /// Returns the ID of the member to which a connection is open at this address.
+    pub(super) fn node_at(&self, address: &str) -> Option<u64> {
+        let open = self.open_to(address, Class::BULK);
+        let open = open.or_else(|| self.open_to(address, Class::NORMAL));
+        let open = open.filter(Connection::is_ours)?;
+        Postcard.decode(&open.client.peer().node).ok()
+    }
+
+    /// Makes the next request of this size use a new connection to this address.
+    pub(super) fn forget(&self, address: &str, bytes: usize) {
+        let key = (address.to_owned(), connection_class(bytes));
+        self.state().open.remove(&key);
+    }
+
+    /// Fetches a node's status, and fails unless it belongs to the cluster.
+    async fn check(
+        &self,
+        connection: &Connection,
+        wait: Deadline,
+    ) -> Result<NodeStatus, CallError> {
+        let client = &connection.client;
+        let (status, founding) = match self.describe::<NodeReport>(client, REPORT, wait).await {
+            // A release without REPORT has no founding ID.
+            Err(CallError::Rpc(RpcError::Remote(it))) if it.code == code::UNKNOWN_METHOD => self
+                .describe(client, STATUS, wait)
+                .await
+                .map(|it| (it, None)),
+            report => report.map(|it| (it.status, it.founding_id)),
+        }
+        .map_err(|error| CallError::Unchecked(error.to_string()))?;
+        let mut state = self.state();
+        if !connection.is_ours() && founding != state.founding {
+            let cluster = founding.map_or("no cluster yet", |_| "another cluster");
+            let why = format!("the node there belongs to {cluster}");
+            return Err(CallError::Unchecked(why));
+        }
+        connection.is_ours.store(true, Ordering::Relaxed);
+        if !status.nodes.is_empty() {
+            state.founding = founding;
+        }
+        Ok(status)
+    }
+
+    async fn describe<A: DeserializeOwned>(
+        &self,
+        client: &RpcClient,
+        method: u16,
+        wait: Deadline,
+    ) -> Result<A, CallError> {
+        match self.call_on(client, method, Bytes::new(), wait).await? {
+            Outcome::Done(description) => Ok(description),
+            Outcome::Invalid(why) => Err(CallError::Unchecked(why)),
+            _ => Err(CallError::Unchecked("it gives no status".into())),
+        }
+    }
+
+    async fn call_on<A: DeserializeOwned>(
+        &self,
+        client: &RpcClient,
+        method: u16,
+        body: Bytes,
+        wait: Deadline,
+    ) -> Result<Outcome<A>, CallError> {
+        let left = wait.end - self.clock.now();
+        // A write takes as long as its replication does, and repeating it at the same leader would
+        // only replicate it twice.
+        let is_write = method == WRITE;
+        let options = CallOptions {
+            timeout: Some(if is_write { left } else { left.min(wait.step) }),
+            ..CallOptions::default()
+        };
+        let stall = wait.step.max(self.config.attempt);
+        let late = RpcError::Deadline {
+            maybe_executed: true,
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = client.call_extended(method, body, &options, Some(stall)) => answer,
+            () = silence(client, wait.step), if is_write => Err(late),
+            () = tokio::time::sleep(left) => Err(late),
+        }?;
+        let decoded = Postcard.decode(&answer);
+        decoded.map_err(|error| RpcError::Protocol(error.to_string()).into())
+    }
+
+    async fn connection(
+        &self,
+        address: &str,
+        class: Class,
+        wait: Deadline,
+    ) -> Result<Connection, CallError> {
+        if let Some(open) = self.open_to(address, class) {
+            return Ok(open);
+        }
+        let limit = || wait.connect.min(wait.end - self.clock.now());
+        let _turn = match class {
+            Class::BULK => timeout(limit(), self.opening_bulk.lock()).await.ok(),
+            _ => None,
+        };
+        if let Some(open) = self.open_to(address, class) {
+            return Ok(open);
+        }
+        let connected = timeout(limit(), self.negotiate(address)).await;
+        let (client, stream) =
+            connected.map_err(|_| RpcError::NotSent("connecting timed out".into()))??;
+        let connection = Connection {
+            client,
+            is_ours: Arc::new(self.listed.iter().any(|it| it == address).into()),
+            _reset: (class == Class::BULK).then(|| Arc::new(ResetOnDrop(stream))),
+        };
+        let key = (address.to_owned(), class);
+        self.state().open.insert(key, connection.clone());
+        Ok(connection)
+    }
+
+    fn open_to(&self, address: &str, class: Class) -> Option<Connection> {
+        let open = self.state().open.get(&(address.to_owned(), class)).cloned();
+        open.filter(|it| it.client.is_open())
+    }
+
+    /// Connects with the message version that the node expects.
+    async fn negotiate(&self, address: &str) -> Result<Opened, CallError> {
+        match self.open(address).await {
+            Err(CallError::Rpc(RpcError::WrongPeer(Mismatch::Wire { got, want })))
+                if is_client_compatible(got, want) =>
+            {
+                self.wire.store(got, Ordering::Relaxed);
+                self.open(address).await
+            }
+            opened => opened,
+        }
+    }
+
+    async fn open(&self, address: &str) -> Result<Opened, CallError> {
+        let hello = Hello {
+            cluster: self.config.cluster,
+            wire: self.wire.load(Ordering::Relaxed),
+            service: "kv client".into(),
+            ..Hello::default()
+        };
+        let config = msg::ClientConfig {
+            answer_max: ANSWER_BYTES_MAX,
+            ..msg::ClientConfig::default()
+        };
+        let not_sent = |error: io::Error| match error.kind() {
+            io::ErrorKind::PermissionDenied if self.config.transport.is_secure() => {
+                CallError::Key(error.to_string())
+            }
+            _ => RpcError::NotSent(error.to_string()).into(),
+        };
+        let addresses = self.names.resolve(address).await.map_err(not_sent)?;
+        let stream = Stream::connect_with(&addresses[..], &self.config.transport)
+            .await
+            .map_err(not_sent)?;
+        stream.set_keepalive(Some(KEEPALIVE)).map_err(not_sent)?;
+        // The server checks this side's key only after `connect` has returned. Keep a second handle
+        // to the stream, to learn whether a later failure was a rejected key.
+        let probe = stream.blocking().try_clone().map_err(not_sent)?;
+        let client = RpcClient::over(stream, hello, config).await;
+        let client = client.map_err(|error| match probe.failure() {
+            Some(CloseReason::Secure(why)) => not_sent(io::Error::new(why.kind(), why)),
+            _ => error.into(),
+        })?;
+        Ok((client, probe))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Connection {
+    fn is_ours(&self) -> bool {
+        self.is_ours.load(Ordering::Relaxed)
+    }
+}
+
+/// Completes once no packet has arrived from the node for `limit`, although it was pinged.
+async fn silence(client: &RpcClient, limit: Duration) {
+    loop {
+        for _ in 0..PINGS_PER_ATTEMPT {
+            tokio::time::sleep(limit / PINGS_PER_ATTEMPT).await;
+            client.send_ping();
+        }
+        let since_heard = client.health().evidence.and_then(|it| it.since_heard);
+        if since_heard.is_none_or(|since| since >= limit) {
+            return;
+        }
+    }
+}
