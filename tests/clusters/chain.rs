@@ -1,6 +1,6 @@
 //! Chain replication: a model check and a simulation of the protocol, and clusters on loopback.
 
-mod cluster;
+pub(crate) mod cluster;
 mod directories;
 mod failover;
 mod goodput;
@@ -8,6 +8,7 @@ mod invariants;
 pub(crate) mod journal;
 mod keys;
 mod model;
+mod other_chain;
 mod overload;
 mod progress;
 mod recovery;
