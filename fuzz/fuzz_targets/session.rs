@@ -6,11 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aqueduct::msg::{
-    CALLS_MAX, EXT_BYTES_MAX, Event, Ext, FRAME_BYTES_MIN, Frame, HEAD_BYTES, Hello, Kind, Parser,
-    Role, Session, Status,
-};
+use aqueduct::msg::{CALLS_MAX, Event, Ext, FRAME_BYTES_MIN, Hello, Role, Session, Status};
 use aqueduct::time::Time;
+use aqueduct_rpc::internal::{EXT_BYTES_MAX, Frame, HEAD_BYTES, Kind, Parser};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 

@@ -6,9 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_kv::KvClient;
-use aqueduct_rpc::internal::{CallWindow, size_class};
+use aqueduct_rpc::internal::{CallWindow, TaskClock, size_class};
 use aqueduct_rpc::msg::{Codec, IdemKey, Postcard, RpcError, Sequencer, code};
-use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -55,7 +55,7 @@ pub(super) struct KvService {
     raft: RaftService<KvTypes>,
     /// Cached connections to current and former leaders, by address.
     leaders: Mutex<BTreeMap<String, RpcClient>>,
-    names: aqueduct_rpc::discovery::Names,
+    names: aqueduct_rpc::internal::Names,
     /// A single permit that serializes backups, to bound their disk use.
     backups: Arc<Semaphore>,
     clients: Semaphore,

@@ -5,9 +5,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
+use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{CallOptions, Codec, Hello, Postcard};
-use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
 
 use crate::admission::{Activity, Decision, IdentityRecord};

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
-use aqueduct_rpc::task_clock::TaskClock;
+use aqueduct_rpc::internal::TaskClock;
 
 /// The timeout extension is this multiple of the latency in excess of the heartbeat interval. A
 /// voter hears from a new leader after two disk writes and one RTT, which accounts for a factor of

@@ -49,10 +49,10 @@ use super::wire::{AHEAD_FEATURE, Header, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_proto::crypto::PeerKey;
+use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::{
     ClientConfig, Codec, CodecError, Hello, NAME_BYTES_MAX, Postcard, ServerConfig,
 };
-use aqueduct_rpc::task_clock::TaskClock;
 
 use super::settings::Settings;
 

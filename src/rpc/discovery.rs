@@ -6,15 +6,12 @@
 
 mod last;
 #[cfg(feature = "tokio")]
-mod names;
+pub(crate) mod names;
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 pub(crate) use last::LastResolved;
-#[cfg(feature = "tokio")]
-#[doc(hidden)]
-pub use names::Names;
 
 /// A source of a service's current addresses.
 ///

@@ -1,20 +1,18 @@
-//! What only aqueduct's own crates use. It has no stable API.
+//! What only aqueduct's own crates and fuzzers use. It has no stable API.
 
+#[cfg(feature = "tokio")]
+mod nodes;
+
+pub use crate::msg::backoff::Backoff;
 pub use crate::msg::codec::decode_accepted;
 pub use crate::msg::codec::fingerprint::Fingerprint;
-pub use crate::msg::tokio::window::{CallSlot, CallWindow, connection_class, size_class};
-use crate::msg::tokio::{RpcClient, RpcServer};
-
-/// The connections that [`reserve_for_nodes`] adds.
-const NODE_CONNECTIONS: usize = 1_024;
-
-/// Returns whether part of a large request has yet to be written to the client's stream.
-pub fn has_queued_body(client: &RpcClient) -> bool {
-    client.has_queued_body()
-}
-
-/// Lets a full server accept further peers whose HELLO has a node name, so that clients cannot keep
-/// the nodes apart. The name is not authenticated, so this protects only against load.
-pub fn reserve_for_nodes(server: &mut RpcServer) {
-    server.reserve_for_nodes(NODE_CONNECTIONS);
-}
+pub use crate::msg::ext::EXT_BYTES_MAX;
+pub use crate::msg::frame::{Frame, HEAD_BYTES, Kind, Parser};
+pub use crate::msg::frame_error::FrameError;
+#[cfg(feature = "tokio")]
+pub use {
+    self::nodes::{has_queued_body, reserve_for_nodes},
+    crate::discovery::names::Names,
+    crate::msg::tokio::window::{CallSlot, CallWindow, connection_class, size_class},
+    crate::task_clock::TaskClock,
+};

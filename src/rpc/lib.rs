@@ -6,13 +6,10 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod clock;
-mod deprecated;
 pub mod detect;
 pub mod discovery;
-#[cfg(feature = "tokio")]
 #[doc(hidden)]
 pub mod internal;
 pub mod msg;
 #[cfg(feature = "tokio")]
-#[doc(hidden)]
-pub mod task_clock;
+mod task_clock;

@@ -12,17 +12,17 @@
 //! `docs/RPC.md` describes the behavior, and `docs/spec/RPC.md` the frame format.
 
 mod backlog;
-mod backoff;
+pub(crate) mod backoff;
 mod body;
 mod calls;
 mod client;
 pub(crate) mod codec;
 mod dedup;
 mod error;
-mod ext;
+pub(crate) mod ext;
 mod flow;
-mod frame;
-mod frame_error;
+pub(crate) mod frame;
+pub(crate) mod frame_error;
 mod health;
 mod hello;
 mod link;
@@ -44,16 +44,14 @@ pub mod tokio;
 mod user_timeout;
 mod workers;
 
-pub use backoff::Backoff;
 pub use body::{BodyReader, BodyWriter};
 pub use client::{CallOptions, ClientConfig, RpcClient};
 pub use codec::{Codec, CodecError, Json, Postcard};
 pub use dedup::{DedupLimits, DedupTable, Seen, Sequencer};
 pub use error::{RpcError, Status, code};
-pub use ext::{EXT_BYTES_MAX, Ext, IdemKey};
+pub use ext::{Ext, IdemKey};
 pub use flow::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW};
-pub use frame::{FRAME_BYTES_MAX, FRAME_BYTES_MIN, Frame, HEAD_BYTES, Kind, Parser};
-pub use frame_error::FrameError;
+pub use frame::{FRAME_BYTES_MAX, FRAME_BYTES_MIN};
 pub use health::Health;
 pub use hello::{Hello, Mismatch, NAME_BYTES_MAX};
 pub use pool::Pool;

@@ -13,12 +13,14 @@ pub struct TaskClock {
 }
 
 impl TaskClock {
+    /// Creates a clock whose time is zero now.
     pub fn start() -> Self {
         TaskClock {
             origin: Instant::now(),
         }
     }
 
+    /// Returns the time since the start.
     pub fn now(&self) -> Time {
         Time::ZERO + self.origin.elapsed()
     }

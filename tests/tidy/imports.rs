@@ -69,7 +69,10 @@ const PROTO: &[(&str, &[&str])] = &[
         "drive",
         &["wire", "trace", "reach", "connection", "endpoint"],
     ),
-    ("internal", &["endpoint", "drive", "fec", "recovery", "stream"]),
+    (
+        "internal",
+        &["endpoint", "drive", "fec", "recovery", "stream"],
+    ),
 ];
 
 #[test]
@@ -129,10 +132,7 @@ fn rpc_modules_import_only_lower_layers() {
     assert_layers("src/rpc", "", |from, to| {
         matches!(
             (from, to),
-            ("deprecated", "msg" | "detect")
-                | ("internal", "msg")
-                | ("msg", _)
-                | ("detect", "task_clock" | "clock")
+            ("internal", _) | ("msg", _) | ("detect", "task_clock" | "clock")
         )
     });
 }

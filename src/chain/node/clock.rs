@@ -2,7 +2,7 @@
 
 use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
-use aqueduct_rpc::task_clock::TaskClock;
+use aqueduct_rpc::internal::TaskClock;
 
 /// The later of two clocks: the boot clock, which continues while the host is suspended, and
 /// tokio's, which a test can advance.

@@ -4,8 +4,8 @@ use std::io::{self, Seek};
 use std::path::Path;
 use std::time::Duration;
 
+use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::{CallOptions, Codec, Postcard, RpcError};
-use aqueduct_rpc::task_clock::TaskClock;
 use tokio::io::AsyncWriteExt;
 
 use super::{KvClient, KvError};

@@ -15,13 +15,11 @@ use aqueduct_proto::config::Keepalive;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 use aqueduct_raft::is_client_compatible;
-use aqueduct_rpc::discovery::Names;
-use aqueduct_rpc::internal::connection_class;
+use aqueduct_rpc::internal::{Names, TaskClock, connection_class};
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{
     self, CallOptions, Class, Codec, Hello, Mismatch, Postcard, RpcError, code,
 };
-use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
+use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::CallOptions;
 use aqueduct_rpc::msg::tokio::RpcClient;
-use aqueduct_rpc::task_clock::TaskClock;
 use bytes::Bytes;
 use portable_atomic::AtomicU64;
 use serde::de::DeserializeOwned;

@@ -4,9 +4,9 @@ use std::io::{self, IoSlice};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
+use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::tokio::BodyReader;
 use aqueduct_rpc::msg::{Codec, Hello, Postcard};
-use aqueduct_rpc::task_clock::TaskClock;
 use bytes::{Buf, Bytes};
 use openraft::raft::SnapshotResponse;
 use openraft::{RaftTypeConfig, Snapshot, SnapshotMeta, Vote};

@@ -3,19 +3,6 @@
 use std::time::Duration;
 
 /// Exponential backoff with ±20% jitter.
-///
-/// ```
-/// # use aqueduct_rpc as aqueduct;
-/// use aqueduct::msg::Backoff;
-/// use std::time::Duration;
-///
-/// let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1), 7);
-/// let delays: Vec<u128> = (0..6).map(|_| backoff.next_delay().as_millis()).collect();
-/// assert!((40..=60).contains(&delays[0]) && (80..=120).contains(&delays[1]));
-/// assert!((800..=1_200).contains(&delays[5]));
-/// backoff.reset();
-/// assert!(backoff.next_delay() <= Duration::from_millis(60));
-/// ```
 #[derive(Clone, Debug)]
 pub struct Backoff {
     min: Duration,
@@ -56,5 +43,20 @@ impl Backoff {
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delay_doubles_to_its_limit_until_a_reset() {
+        let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1), 7);
+        let delays: Vec<u128> = (0..6).map(|_| backoff.next_delay().as_millis()).collect();
+        assert!((40..=60).contains(&delays[0]) && (80..=120).contains(&delays[1]));
+        assert!((800..=1_200).contains(&delays[5]));
+        backoff.reset();
+        assert!(backoff.next_delay() <= Duration::from_millis(60));
     }
 }

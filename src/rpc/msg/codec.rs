@@ -1,10 +1,6 @@
 //! Serialization of bodies with postcard or JSON.
 
 mod depth;
-#[cfg_attr(
-    not(feature = "tokio"),
-    allow(unreachable_pub, reason = "only `internal` exports it")
-)]
 pub(crate) mod fingerprint;
 
 use std::cell::Cell;
@@ -115,7 +111,6 @@ impl Postcard {
 ///
 /// # Errors
 /// If the bytes are not exactly one valid value.
-#[cfg(feature = "tokio")]
 pub fn decode_accepted<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
     whole(postcard::take_from_bytes(body))
 }

@@ -154,18 +154,6 @@ impl Frame {
 }
 
 /// An incremental frame parser.
-///
-/// ```
-/// # use aqueduct_rpc as aqueduct;
-/// use aqueduct::msg::{Frame, Kind, Parser};
-///
-/// let bytes = Frame::new(Kind::Ping, 0).with_payload(vec![1; 16].into()).encode();
-/// let mut parser = Parser::new(1 << 20);
-/// parser.push(&bytes[..10]);
-/// assert_eq!(parser.next(), Ok(None));
-/// parser.push(&bytes[10..]);
-/// assert_eq!(parser.next().expect("no error").expect("a frame").kind, Kind::Ping);
-/// ```
 #[derive(Debug)]
 pub struct Parser {
     buffer: BytesMut,

@@ -17,6 +17,7 @@ use aqueduct_testkit::random::Random;
 use bytes::Bytes;
 
 use super::*;
+use crate::internal::{EXT_BYTES_MAX, Frame, FrameError, HEAD_BYTES, Kind, Parser};
 
 /// Returns pseudorandom bytes, so that misplaced data is detected.
 fn pattern(seed: u64, len: usize) -> Bytes {
