@@ -3,13 +3,11 @@
 mod depth;
 pub(crate) mod fingerprint;
 
-use std::cell::Cell;
-
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::depth::{DEPTH_MAX, Levels, too_deep};
+use self::depth::{DEPTH_MAX, too_deep};
 use self::fingerprint::Fingerprint;
 use super::error::{RpcError, Status, code};
 
@@ -142,11 +140,8 @@ impl Codec for Postcard {
     }
 
     fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CodecError> {
-        let (mut input, is_too_deep) = (postcard::Deserializer::from_bytes(body), Cell::new(false));
-        let value = T::deserialize(Levels::new(&is_too_deep).limit(&mut input));
-        if is_too_deep.get() {
-            return Err(CodecError::Decode(too_deep()));
-        }
+        let mut input = postcard::Deserializer::from_bytes(body);
+        let value = depth::decode(&mut input).ok_or_else(|| CodecError::Decode(too_deep()))?;
         whole(value.and_then(|value| Ok((value, input.finalize()?))))
     }
 }

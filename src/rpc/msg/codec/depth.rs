@@ -7,7 +7,8 @@ use std::cell::Cell;
 use std::fmt;
 
 use serde::de::{
-    DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
+    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess,
+    VariantAccess, Visitor,
 };
 
 /// The most levels of a value. Each struct, tuple, collection, `Some` and enum variant with data is
@@ -19,49 +20,54 @@ pub(super) fn too_deep() -> String {
     format!("the value is nested more than {DEPTH_MAX} levels deep")
 }
 
-/// Wraps a deserializer, and all that it passes to a `Deserialize` implementation or receives from one.
-pub(super) struct Limited<'a, T> {
-    inner: T,
-    levels: Levels<'a>,
-}
-
-/// The levels that a value may still open.
-#[derive(Clone, Copy)]
-pub(super) struct Levels<'a> {
-    left: usize,
+thread_local! {
+    // These are no fields of `Limited`, because a larger wrapper doubles the time of a `Vec<u8>`.
+    static DEPTH: Cell<usize> = const { Cell::new(0) };
     /// Tells this failure from others, because postcard discards the text of an error.
-    is_exceeded: &'a Cell<bool>,
+    static IS_EXCEEDED: Cell<bool> = const { Cell::new(false) };
 }
 
-impl<'a> Levels<'a> {
-    pub(super) fn new(is_exceeded: &'a Cell<bool>) -> Self {
-        let left = DEPTH_MAX;
-        Levels { left, is_exceeded }
-    }
+/// Decodes a value. Returns `None` if it exceeds [`DEPTH_MAX`].
+pub(super) fn decode<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    input: D,
+) -> Option<Result<T, D::Error>> {
+    // A panic in an earlier call may have left it set.
+    IS_EXCEEDED.set(false);
+    let value = T::deserialize(Limited(input));
+    (!IS_EXCEEDED.take()).then_some(value)
+}
 
-    #[inline]
-    pub(super) fn limit<T>(self, inner: T) -> Limited<'a, T> {
-        let levels = self;
-        Limited { inner, levels }
-    }
+/// Counts as one level until it is dropped.
+struct Level;
 
-    /// Wraps `inner`, which is one level further down.
+impl Level {
     #[inline]
-    fn descend<T, E: Error>(self, inner: T) -> Result<Limited<'a, T>, E> {
-        let Some(left) = self.left.checked_sub(1) else {
-            self.is_exceeded.set(true);
+    fn open<E: Error>() -> Result<Level, E> {
+        if DEPTH.get() == DEPTH_MAX {
+            IS_EXCEEDED.set(true);
             return Err(E::custom("the value is nested too deeply"));
-        };
-        Ok(Levels { left, ..self }.limit(inner))
+        }
+        DEPTH.set(DEPTH.get() + 1);
+        Ok(Level)
     }
 }
+
+impl Drop for Level {
+    #[inline]
+    fn drop(&mut self) {
+        DEPTH.set(DEPTH.get() - 1);
+    }
+}
+
+/// Wraps a deserializer, and all that it passes to a `Deserialize` implementation or receives from one.
+struct Limited<T>(T);
 
 /// Forwards methods whose values contain no other value.
 macro_rules! leaves {
     ($($method:ident($($name:ident: $type:ty),*))*) => {$(
         #[inline]
         fn $method<V: Visitor<'de>>(self, $($name: $type,)* visitor: V) -> Result<V::Value, Self::Error> {
-            self.inner.$method($($name,)* visitor)
+            self.0.$method($($name,)* visitor)
         }
     )*};
 }
@@ -71,12 +77,12 @@ macro_rules! containers {
     ($($method:ident($($name:ident: $type:ty),*))*) => {$(
         #[inline]
         fn $method<V: Visitor<'de>>(self, $($name: $type,)* visitor: V) -> Result<V::Value, Self::Error> {
-            self.inner.$method($($name,)* self.levels.limit(visitor))
+            self.0.$method($($name,)* Limited(visitor))
         }
     )*};
 }
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<D> {
     type Error = D::Error;
 
     leaves! {
@@ -101,59 +107,63 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
     }
 
     fn is_human_readable(&self) -> bool {
-        self.inner.is_human_readable()
+        self.0.is_human_readable()
     }
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<'_, V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.inner.expecting(f)
+        self.0.expecting(f)
     }
 
     #[inline]
     fn visit_none<E: Error>(self) -> Result<V::Value, E> {
-        self.inner.visit_none()
+        self.0.visit_none()
     }
 
     #[inline]
     fn visit_some<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
-        self.inner.visit_some(self.levels.descend(value)?)
+        let _level = Level::open()?;
+        self.0.visit_some(Limited(value))
     }
 
     #[inline]
     fn visit_newtype_struct<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
-        self.inner.visit_newtype_struct(self.levels.descend(value)?)
+        let _level = Level::open()?;
+        self.0.visit_newtype_struct(Limited(value))
     }
 
     #[inline]
     fn visit_seq<A: SeqAccess<'de>>(self, elements: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_seq(self.levels.descend(elements)?)
+        let _level = Level::open()?;
+        self.0.visit_seq(Limited(elements))
     }
 
     #[inline]
     fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_map(self.levels.descend(entries)?)
+        let _level = Level::open()?;
+        self.0.visit_map(Limited(entries))
     }
 
     /// The variant's data opens the level, if there is any.
     #[inline]
     fn visit_enum<A: EnumAccess<'de>>(self, variant: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_enum(self.levels.limit(variant))
+        self.0.visit_enum(Limited(variant))
     }
 }
 
-impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Limited<'_, S> {
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Limited<S> {
     type Value = S::Value;
 
     #[inline]
     fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<S::Value, D::Error> {
-        self.inner.deserialize(self.levels.limit(value))
+        self.0.deserialize(Limited(value))
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<'_, A> {
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<A> {
     type Error = A::Error;
 
     #[inline]
@@ -161,15 +171,15 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<'_, A> {
     where
         S: DeserializeSeed<'de>,
     {
-        self.inner.next_element_seed(self.levels.limit(seed))
+        self.0.next_element_seed(Limited(seed))
     }
 
     fn size_hint(&self) -> Option<usize> {
-        self.inner.size_hint()
+        self.0.size_hint()
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<'_, A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<A> {
     type Error = A::Error;
 
     #[inline]
@@ -177,44 +187,45 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<'_, A> {
     where
         S: DeserializeSeed<'de>,
     {
-        self.inner.next_key_seed(self.levels.limit(seed))
+        self.0.next_key_seed(Limited(seed))
     }
 
     #[inline]
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.inner.next_value_seed(self.levels.limit(seed))
+        self.0.next_value_seed(Limited(seed))
     }
 
     fn size_hint(&self) -> Option<usize> {
-        self.inner.size_hint()
+        self.0.size_hint()
     }
 }
 
-impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Limited<'a, A> {
+impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for Limited<A> {
     type Error = A::Error;
-    type Variant = Limited<'a, A::Variant>;
+    type Variant = Limited<A::Variant>;
 
     #[inline]
     fn variant_seed<S>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error>
     where
         S: DeserializeSeed<'de>,
     {
-        let (tag, data) = self.inner.variant_seed(seed)?;
-        Ok((tag, self.levels.limit(data)))
+        let (tag, data) = self.0.variant_seed(seed)?;
+        Ok((tag, Limited(data)))
     }
 }
 
-impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<'_, A> {
+impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<A> {
     type Error = A::Error;
 
     #[inline]
     fn unit_variant(self) -> Result<(), A::Error> {
-        self.inner.unit_variant()
+        self.0.unit_variant()
     }
 
     #[inline]
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
-        self.inner.newtype_variant_seed(self.levels.descend(seed)?)
+        let _level = Level::open()?;
+        self.0.newtype_variant_seed(Limited(seed))
     }
 
     containers! {
