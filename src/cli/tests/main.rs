@@ -42,6 +42,7 @@ mod services;
 mod ssh;
 #[cfg(unix)]
 mod store;
+mod stored;
 #[cfg(unix)]
 mod tcp;
 #[cfg(target_os = "linux")]
