@@ -8,9 +8,6 @@ const OUTAGE_S: f64 = 0.75;
 const OUTAGE_RTTS: f64 = 4.0;
 /// A pause is no outage unless the flow's mean rate would have carried this many packets in it.
 const OUTAGE_PACKETS: f64 = 4.0;
-/// The same for an earlier release, which reports only the stream's data. After a loss, that pauses
-/// while packets keep arriving, until the retransmission has passed the queue.
-const OUTAGE_PACKETS_UNSEEN: f64 = 100.0;
 /// Fewer packets than this give no reliable rate.
 const PACKETS_MIN: u64 = 100;
 /// The rate is unsteady if one third of the measurement has less than this share of another.
@@ -32,12 +29,9 @@ pub(super) fn outage(test: &Test) -> Option<f64> {
         .median
         .min(test.idle_rtt_ms?.median * 4.0)
         / 1e3;
-    let (pause, packets) = match test.silence_s {
-        Some(silence) => (pause.min(silence), OUTAGE_PACKETS),
-        None => (pause, OUTAGE_PACKETS_UNSEEN),
-    };
+    let pause = pause.min(test.silence_s?);
     let mbps = test.interval_mbps.iter().sum::<f64>() / test.interval_mbps.len() as f64;
-    let is_missed = pause * mbps * 1e6 / 8.0 >= packets * f64::from(test.sender?.path_mtu);
+    let is_missed = pause * mbps * 1e6 / 8.0 >= OUTAGE_PACKETS * f64::from(test.sender?.path_mtu);
     (is_missed && pause.min(slowest) >= OUTAGE_S.max(rtt * OUTAGE_RTTS)).then_some(pause)
 }
 

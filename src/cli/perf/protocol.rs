@@ -66,7 +66,7 @@ pub(super) struct Received {
     pub(super) bytes: [u64; INTERVALS as usize],
     /// The number of packets that the receiver's kernel dropped after the warm-up.
     pub(super) socket_drops: u64,
-    /// The longest time in which no packet arrived, in seconds. TCP and earlier releases have none.
+    /// The longest time in which no packet arrived, in seconds. TCP has none.
     pub(super) silence_s: Option<f64>,
 }
 
