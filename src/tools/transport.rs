@@ -51,7 +51,7 @@ impl Server {
         config.with_datagram_max(self as u16)
     }
 
-    /// Fails if the peer has announced another kind. An earlier release may announce none.
+    /// Fails if the peer has announced another kind. A server that uses the library announces none.
     pub fn check(self, stream: &Stream) -> io::Result<()> {
         let (found, name) = match stream.datagram_len_max() {
             Some(2..=63) => (Server::Tunnel, "tunnel serve"),
@@ -64,7 +64,7 @@ impl Server {
         }
         stream.abort(WRONG_SERVER);
         let text = format!("the server at that port is `aqueduct {name}`; check the port");
-        // This keeps the released exit codes: `perf serve` drops a client that it does not understand.
+        // Scripts rely on these exit codes: 8 for `perf serve`, and 11 for the others.
         let kind = match found {
             Server::Perf => io::ErrorKind::ConnectionAborted,
             Server::Tunnel | Server::Receive => io::ErrorKind::InvalidData,

@@ -12,7 +12,7 @@ use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::{bytes, eventually};
 use aqueduct_tools::transfer::digest::{Digest, Hasher};
-use aqueduct_tools::transfer::protocol::{self, Frame, PREFACE, Problem};
+use aqueduct_tools::transfer::protocol::{self, Entry, Frame, PREFACE, Problem, VERSION};
 
 use crate::example_programs::process::{self, Running};
 
@@ -20,8 +20,11 @@ use crate::example_programs::process::{self, Running};
 mod entries;
 #[cfg(unix)]
 mod files;
+#[cfg(unix)]
+mod versions;
 
 const EXAMPLE: &str = "file_transfer";
+const HELLO: Frame = Frame::Hello { version: VERSION };
 
 fn start(arguments: &[String]) -> Running {
     process::start(EXAMPLE, arguments)
@@ -108,12 +111,27 @@ impl Receiver {
         }
     }
 
-    /// Connects and sends the preface, so that the test can act as the sender.
+    /// Connects and exchanges greetings, so that the test can act as the sender.
     fn fake_sender(&self) -> Stream {
         let mut stream = Stream::connect(&self.address).unwrap();
         stream.write_all(&PREFACE).unwrap();
+        HELLO.write(&mut stream).unwrap();
+        assert_eq!(Frame::read(&mut stream).unwrap(), HELLO);
         stream
     }
+}
+
+/// Starts to send `files` to the test, and reads the sender's greeting.
+fn fake_receiver(files: &[&Path], options: &[&str]) -> (Running, Stream) {
+    let listener = Listener::bind("127.0.0.1:0").unwrap();
+    let sender = send(files, options, &listener.local_addr().unwrap().to_string());
+    let (mut stream, mut preface) = (listener.accept().unwrap().0, [0; PREFACE.len()]);
+    stream.read_exact(&mut preface).unwrap();
+    assert_eq!(
+        (preface, Frame::read(&mut stream).unwrap()),
+        (PREFACE, HELLO)
+    );
+    (sender, stream)
 }
 
 fn send(files: &[&Path], options: &[&str], address: &str) -> Running {
@@ -137,14 +155,13 @@ fn sha256(bytes: &[u8]) -> Digest {
 
 /// Offers a file, and returns the reply. If the receiver accepts, also sends `Start` with the
 /// offset that the receiver proposed.
-fn offer(mut stream: &Stream, name: &str, size: usize) -> Frame {
-    let size = u64::try_from(size).unwrap();
-    Frame::Offer {
-        size,
+fn offer(mut stream: &Stream, name: impl AsRef<[u8]>, size: usize) -> Frame {
+    Frame::Entry(Entry {
+        name: name.as_ref().into(),
+        size: u64::try_from(size).unwrap(),
         resume: true,
-        attributes: Default::default(),
-        name: name.into(),
-    }
+        ..Entry::default()
+    })
     .write(&mut stream)
     .unwrap();
     let reply = Frame::read(&mut stream).unwrap();
@@ -245,10 +262,10 @@ fn two_senders_are_served_at_the_same_time() {
     }
     .write(&mut &waiting)
     .unwrap();
-    assert!(matches!(
+    assert_eq!(
         Frame::read(&mut &waiting).unwrap(),
-        Frame::Verified { .. }
-    ));
+        Frame::Done { index: 0 }
+    );
     assert_eq!(dirs.received("quick"), b"quick");
     assert_eq!(dirs.received("waiting"), b"wait");
 }
@@ -333,7 +350,7 @@ fn file_names_cannot_escape_the_directory() {
     for name in names {
         let stream = receiver.fake_sender();
         let reply = offer(&stream, name, 4);
-        let Frame::Failed { problem, text } = reply else {
+        let Frame::Rejected { problem, text, .. } = reply else {
             panic!("{name:?} was taken: {reply:?}")
         };
         assert_eq!(problem, Problem::BadName, "{name:?}: {text}");
@@ -562,7 +579,7 @@ fn receiver_discards_a_file_with_wrong_digest() {
     assert!(
         matches!(
             reply,
-            Frame::Failed {
+            Frame::Rejected {
                 problem: Problem::DigestMismatch,
                 ..
             }
@@ -577,73 +594,46 @@ fn receiver_discards_a_file_with_wrong_digest() {
     assert_eq!(fs::read_dir(dirs.inbox()).unwrap().count(), 0);
 }
 
-/// Acts as a receiver that accepts a 4-byte file and then sends `reply`.
-fn fake_receiver(listener: &Listener, reply: &Frame) {
-    let (stream, _) = listener.accept().unwrap();
-    let mut preface = [0; PREFACE.len()];
-    (&stream).read_exact(&mut preface).unwrap();
-    assert_eq!(preface, PREFACE);
-    let offered = Frame::read(&mut &stream).unwrap();
-    assert_eq!(
-        offered,
-        Frame::Offer {
-            size: 4,
-            resume: false,
-            attributes: protocol::Attributes {
-                may_upgrade: true,
-                ..Default::default()
-            },
-            name: "a".into()
-        }
+/// Accepts `content` as the file `name`, and returns the frame that follows its data.
+fn accept(mut stream: &Stream, name: &str, content: &[u8]) -> Frame {
+    let offered = Frame::read(&mut stream).unwrap();
+    let expected = (name.as_bytes(), content.len() as u64);
+    assert!(
+        matches!(&offered, Frame::Entry(it) if (&it.name[..], it.size) == expected),
+        "{offered:?}"
     );
-    Frame::Part {
-        length: 0,
-        digest: sha256(b""),
+    let (length, digest) = (0, sha256(b""));
+    Frame::Part { length, digest }.write(&mut stream).unwrap();
+    let mut bytes = vec![0; content.len()];
+    for frame in [
+        Frame::Start { offset: 0 },
+        Frame::Data {
+            length: bytes.len(),
+        },
+    ] {
+        assert_eq!(Frame::read(&mut stream).unwrap(), frame);
     }
-    .write(&mut &stream)
-    .unwrap();
-    assert_eq!(
-        Frame::read(&mut &stream).unwrap(),
-        Frame::Start { offset: 0 }
-    );
-    assert_eq!(
-        Frame::read(&mut &stream).unwrap(),
-        Frame::Data { length: 4 }
-    );
-    let mut bytes = [0; 4];
-    (&stream).read_exact(&mut bytes).unwrap();
-    assert_eq!(
-        Frame::read(&mut &stream).unwrap(),
-        Frame::End {
-            digest: sha256(&bytes)
-        }
-    );
-    reply.write(&mut &stream).unwrap();
-    // Wait until the sender has read the reply and closed the connection.
-    let _ = (&stream).read(&mut [0]);
+    stream.read_exact(&mut bytes).unwrap();
+    assert_eq!(bytes, content);
+    Frame::read(&mut stream).unwrap()
 }
 
 #[test]
 fn sender_reports_a_digest_mismatch() {
     let dirs = TestDirs::new();
-    let path = dirs.source("a", b"abcd");
-    let text = "the digest does not match".to_owned();
-    let replies = [
-        Frame::Failed {
-            problem: Problem::DigestMismatch,
-            text,
-        },
-        Frame::Verified {
-            digest: sha256(b"abce"),
-        },
-    ];
-    for reply in replies {
-        let listener = Listener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let sender = send(&[&path], &[], &address);
-        fake_receiver(&listener, &reply);
-        sender.finish().expect_error(9, "the digest does not match");
-    }
+    let (sender, mut stream) = fake_receiver(&[&dirs.source("a", b"abcd")], &[]);
+    HELLO.write(&mut stream).unwrap();
+    let digest = sha256(b"abcd");
+    assert_eq!(accept(&stream, "a", b"abcd"), Frame::End { digest });
+    let reply = Frame::Rejected {
+        index: 0,
+        problem: Problem::DigestMismatch,
+        text: "the digest does not match".into(),
+    };
+    reply.write(&mut stream).unwrap();
+    assert!(Frame::read(&mut stream).is_err());
+    drop(stream);
+    sender.finish().expect_error(9, "the digest does not match");
 }
 
 #[test]

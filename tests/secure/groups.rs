@@ -76,7 +76,6 @@ fn aes_128_is_preferred_unless_the_provider_has_another_order() {
     }
 }
 
-/// Servers before 0.1.2 also answer with a HelloRetryRequest for P-384.
 #[test]
 fn a_hello_retry_request_survives_every_pattern_of_loss() {
     let (keys, mut provider) = (Keys::new(), Arc::unwrap_or_clone(default_provider()));

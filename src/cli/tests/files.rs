@@ -66,20 +66,16 @@ fn read_tree(path: &Path) -> Tree {
     )
 }
 
-/// A tunnel of an earlier release does not announce its kind.
+/// A server that uses the library does not announce its kind.
 #[cfg(unix)]
 #[test]
 fn sender_warns_if_the_peer_stays_silent() {
     let (sandbox, peer) = (place_with_tree(), Listener::bind("127.0.0.1:0").unwrap());
     let address = peer.local_addr().unwrap();
-    // `--archive` greets with a `Hello` frame instead of an offer.
-    let senders =
-        ["", " --archive"].map(|it| sandbox.start(&format!("send tree {address} --insecure{it}")));
-    for sender in senders {
-        sender.wait_for("warning: the peer has not responded yet");
-        sender.signal("INT");
-        sender.finish().expect(130, "interrupted");
-    }
+    let sender = sandbox.start(&format!("send tree {address} --insecure"));
+    sender.wait_for("warning: the peer has not responded yet");
+    sender.signal("INT");
+    sender.finish().expect(130, "interrupted");
 }
 
 #[cfg(unix)]

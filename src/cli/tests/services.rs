@@ -100,7 +100,7 @@ fn inconsistent_service_flags_are_usage_errors() {
 
 /// A stream with the default configuration is a peer of version 1.
 #[test]
-fn older_client_reaches_only_the_unnamed_target() {
+fn client_of_version_1_reaches_only_the_unnamed_target() {
     let (sandbox, (target, to)) = (Sandbox::new(), target());
     let request = b"aqtunl\0\x02\x02\x01a";
     let serve = |flags| sandbox.serve(&format!("tunnel serve 127.0.0.1:0 {flags} --insecure"));
@@ -119,8 +119,8 @@ fn older_client_reaches_only_the_unnamed_target() {
     let (server, udp) = serve(format!("--to a={to}"));
     assert_eq!(refusal(udp, Config::new(), request), Some(258));
     server.wait_for("there is no --to without a name");
-    let newer = Config::new().with_datagram_max(2);
-    assert_eq!(refusal(udp, newer, b"GET / HTTP/1.1"), Some(263));
+    let version_2 = Config::new().with_datagram_max(2);
+    assert_eq!(refusal(udp, version_2, b"GET / HTTP/1.1"), Some(263));
     assert_unused(&target);
 
     let (_server, udp) = serve(format!("--to {to} --to a=127.0.0.1:1"));
@@ -132,9 +132,9 @@ fn older_client_reaches_only_the_unnamed_target() {
 }
 
 #[test]
-fn older_server_gets_no_request() {
-    let (sandbox, older) = (Sandbox::new(), Listener::bind("127.0.0.1:0").unwrap());
-    let udp = older.local_addr().unwrap();
+fn server_of_version_1_gets_no_request() {
+    let (sandbox, listener) = (Sandbox::new(), Listener::bind("127.0.0.1:0").unwrap());
+    let udp = listener.local_addr().unwrap();
     let start = |flags| sandbox.start(&format!("tunnel connect {udp} {flags} --insecure"));
     let mut unnamed = start("--stdio");
     unnamed
@@ -145,15 +145,15 @@ fn older_server_gets_no_request() {
         .write_all(b"data")
         .unwrap();
     assert_eq!(
-        std::io::read_to_string(older.accept().unwrap().0).unwrap(),
+        std::io::read_to_string(listener.accept().unwrap().0).unwrap(),
         "data"
     );
     unnamed.finish().expect(0, "");
     start("--stdio=a").finish().expect(11, "too old");
     start("--listen a=127.0.0.1:0").wait_for("too old");
     start("--to a=127.0.0.1:1").wait_for("too old");
-    older.set_nonblocking(true).unwrap();
-    while let Ok((stream, _)) = older.accept() {
+    listener.set_nonblocking(true).unwrap();
+    while let Ok((stream, _)) = listener.accept() {
         assert_eq!(stream.info().bytes_received, 0);
     }
 }

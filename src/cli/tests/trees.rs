@@ -578,22 +578,6 @@ fn digest_list_passes_sha256sum_for_any_name() {
 }
 
 #[test]
-fn old_receiver_is_named_when_flags_need_more() {
-    let sandbox = Sandbox::new();
-    for (send, feature) in [("client.pub -a", "--archive"), ("-", "standard input")] {
-        let listener = Listener::bind("127.0.0.1:0").unwrap();
-        let at = listener.local_addr().unwrap();
-        let sender = sandbox.start(&format!("send {send} {at} --insecure"));
-        let mut stream = listener.accept().unwrap().0;
-        // A `Failed` frame that reports a protocol violation.
-        stream.write_all(&[7, 0, 0, 0, 1, 7]).unwrap();
-        sender
-            .finish()
-            .expect(11, &format!("too old for {feature}"));
-    }
-}
-
-#[test]
 fn directory_that_is_swapped_for_a_link_receives_nothing() {
     let sandbox = Sandbox::new();
     for directory in ["tree/d", "outside"] {

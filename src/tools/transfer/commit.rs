@@ -17,7 +17,7 @@ pub(super) const BATCH_MAX: usize = 1_024;
 #[derive(Default)]
 pub(super) struct Change {
     pub(super) index: u64,
-    /// Whether a verdict has confirmed the entry, which then has no index.
+    /// Whether the entry has no index and needs no `Done`, as when a verdict has confirmed it.
     pub(super) is_confirmed: bool,
     /// Present if the entry is a file.
     pub(super) arrival: Option<Arrival>,

@@ -100,8 +100,8 @@ impl<'s> Frames<'s> {
                 self.keep(&claim, &existing)
             }
             Some(existing) if existing.place() == claim.target() => {
-                // A sender of version 1 does not compare digests in advance for a small file, so
-                // the existing file may still be identical. A large one is known to differ.
+                // A sender that has found its tree to be new does not wait to compare digests, so a
+                // small file that has appeared since may still be identical.
                 if existing.length() > DATA_MAX as u64 {
                     claim.check_free()?;
                 }

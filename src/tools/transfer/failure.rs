@@ -48,9 +48,9 @@ pub enum Failure {
         existing: u64,
         cause: Box<Failure>,
     },
-    /// The receiver does not support version 2 of the protocol.
-    #[error("the receiver is too old for {0}; upgrade it")]
-    OldReceiver(&'static str),
+    /// The peer, whose role is given, has only version 1 of the protocol.
+    #[error("the {0} is too old; upgrade it")]
+    TooOld(&'static str),
     /// A directory or link could not be created, or a mode or time could not be set.
     #[error("cannot create or update {}: {source}", .path.display())]
     Update { path: PathBuf, source: io::Error },
@@ -144,7 +144,7 @@ impl Failure {
                 _ => 10,
             },
             Failure::StillBusy { .. } => 10,
-            Failure::Protocol(_) | Failure::OldReceiver(_) | Failure::OtherServer(_) => 11,
+            Failure::Protocol(_) | Failure::TooOld(_) | Failure::OtherServer(_) => 11,
             Failure::Interrupted => interrupt::EXIT_CODE,
         }
     }
@@ -191,7 +191,7 @@ impl Failure {
             }
             Failure::DiskFull { .. } => Problem::DiskFull,
             Failure::DigestMismatch { .. } => Problem::DigestMismatch,
-            Failure::Protocol(_) => Problem::Protocol,
+            Failure::Protocol(_) | Failure::TooOld(_) => Problem::Protocol,
             _ => Problem::Other,
         }
     }

@@ -21,8 +21,7 @@ use super::inbox::Inbox;
 use super::name::join;
 use super::place::Place;
 use super::protocol::{
-    Batch, DATA_MAX, Entry, Frame, FrameError, Kind, OPEN_MAX, Problem, Properties, VERSION,
-    Verdict,
+    Batch, DATA_MAX, Entry, Frame, FrameError, Kind, OPEN_MAX, Problem, VERSION, Verdict,
 };
 use super::report::{Arrival, Stopwatch, Terminal, escaped};
 use super::spelling::Spellings;
@@ -69,7 +68,6 @@ pub(super) struct Incoming<'s> {
     replies: Mutex<Vec<u8>>,
     /// The number of entries that are open, or not durable yet.
     pending: AtomicUsize,
-    is_version_2: AtomicBool,
     is_end_awaited: AtomicBool,
     rejected: Mutex<Tally>,
 }
@@ -80,20 +78,20 @@ impl<'s> Incoming<'s> {
         terminal: &'s Terminal,
         stream: &'s Stream,
     ) -> Self {
-        let (replies, pending, is_version_2, is_end_awaited, rejected) = Default::default();
+        let (replies, pending, is_end_awaited, rejected) = Default::default();
         Incoming {
             destination,
             terminal,
             stream,
             replies,
             pending,
-            is_version_2,
             is_end_awaited,
             rejected,
         }
     }
 
-    /// Returns whether the sender waits for the end of the stream, which confirms its directories.
+    /// Returns whether the sender has sent directories without a greeting. It then takes no reply
+    /// but `Failed`, and waits for the end of the stream.
     pub(super) fn is_end_awaited(&self) -> bool {
         self.is_end_awaited.load(Relaxed)
     }
@@ -142,16 +140,11 @@ impl<'s> Incoming<'s> {
                 drop(change.written);
                 if let Err(failure) = result {
                     ended = ended.and(self.reject(change.index, failure));
-                } else if change.is_confirmed {
-                    change.arrival.iter().for_each(&mut *arrived);
                 } else {
-                    if self.is_version_2.load(Relaxed) {
+                    if !change.is_confirmed {
                         self.reply(&Frame::Done {
                             index: change.index,
                         });
-                    } else if let (Some(Arrival { digest, .. }), Ok(())) = (&change.arrival, &ended)
-                    {
-                        self.reply(&Frame::Verified { digest: *digest });
                     }
                     change.arrival.iter().for_each(&mut *arrived);
                 }
@@ -165,7 +158,7 @@ impl<'s> Incoming<'s> {
 
     /// Reports the failure of one entry. Returns the failure instead if it ends the transfer.
     fn reject(&self, index: u64, failure: Failure) -> Result<(), Failure> {
-        if !self.is_version_2.load(Relaxed) || !failure.is_about_entry() {
+        if self.is_end_awaited() || !failure.is_about_entry() {
             return Err(failure);
         }
         let (problem, text) = (failure.problem(), failure.to_string());
@@ -263,21 +256,20 @@ impl<'s> Reader<'s> {
         if held.is_some() {
             first = self.next()?;
         }
-        let is_greeting = match &first {
-            Some(Frame::Hello { version }) => *version >= VERSION,
-            Some(Frame::Offer { attributes, .. }) => attributes.may_upgrade,
-            _ => false,
+        let handle = match first {
+            Some(Frame::Hello { version: VERSION.. }) => {
+                self.shared.reply(&Frame::Hello { version: VERSION });
+                Self::handle
+            }
+            Some(Frame::Hello { .. }) => return Err(Failure::TooOld("sender")),
+            _ => {
+                let mut frames = held.into_iter().chain(first);
+                frames.try_for_each(|it| self.handle_without_greeting(it))?;
+                Self::handle_without_greeting
+            }
         };
-        if is_greeting {
-            self.shared.is_version_2.store(true, Relaxed);
-            self.shared.reply(&Frame::Hello { version: VERSION });
-        } else {
-            held.into_iter()
-                .chain(first)
-                .try_for_each(|it| self.handle(it))?;
-        }
         while let Some(frame) = self.next()? {
-            self.handle(frame)?;
+            handle(&mut self, frame)?;
         }
         Ok(())
     }
@@ -293,57 +285,38 @@ impl<'s> Reader<'s> {
     }
 
     fn handle(&mut self, frame: Frame) -> Result<(), Failure> {
-        let is_version_2 = self.shared.is_version_2.load(Relaxed);
         match frame {
-            Frame::Directory { path } if is_version_2 => self.directory = (path, None),
-            Frame::Directory { path } if !path.is_empty() && path == self.directory.0 => {
-                tree::make_private(self.shared.destination.inbox(&path)?, &path)?;
-            }
-            Frame::Directory { path } => {
-                self.shared.is_end_awaited.store(true, Relaxed);
-                let (inbox, mut parents) = (self.shared.destination.inbox(&path)?, Vec::new());
-                let found = tree::create_all(inbox, &path, &mut parents, &mut self.spellings)?;
-                self.directory = (path, Some(found));
-                for directory in parents.into_iter().map(Some) {
-                    self.commit(Change {
-                        directory,
-                        ..Change::default()
-                    })?;
-                }
-            }
-            Frame::Offer {
-                size,
-                resume,
-                attributes,
-                name,
-            } if !is_version_2 && self.open.is_empty() => {
-                let access = if attributes.is_executable {
-                    0o777
-                } else {
-                    0o666
-                };
-                let mode = access & if attributes.is_private { 0o700 } else { 0o777 };
-                let (kind, may_exist) = (Kind::File, attributes.may_exist);
-                let properties = Properties {
-                    mode,
-                    modified: None,
-                };
-                self.entry(&Entry {
-                    kind,
-                    name,
-                    size,
-                    properties,
-                    resume,
-                    may_exist,
-                })?;
-            }
-            Frame::Entry(entry) if is_version_2 => self.entry(&entry)?,
-            Frame::Batch(batch) if is_version_2 => self.compare(&batch)?,
+            Frame::Directory { path } => self.directory = (path, None),
+            Frame::Entry(entry) => self.entry(&entry)?,
+            Frame::Batch(batch) => self.compare(&batch)?,
             Frame::Start { offset } => self.content(Some(offset))?,
-            Frame::Cancel if is_version_2 => self.content(None)?,
+            Frame::Cancel => self.content(None)?,
             frame => return Err(Failure::unexpected(frame)),
         }
         Ok(())
+    }
+
+    /// Serves a sender of release 0.1.4 that has only directories.
+    fn handle_without_greeting(&mut self, frame: Frame) -> Result<(), Failure> {
+        let path = match frame {
+            Frame::Directory { path } => path,
+            Frame::Hello { .. } => return Err(Failure::TooOld("sender")),
+            frame => return Err(Failure::unexpected(frame)),
+        };
+        self.shared.is_end_awaited.store(true, Relaxed);
+        let (inbox, mut parents) = (self.shared.destination.inbox(&path)?, Vec::new());
+        if !path.is_empty() && path == self.directory.0 {
+            return tree::make_private(inbox, &path);
+        }
+        tree::create_all(inbox, &path, &mut parents, &mut self.spellings)?;
+        self.directory.0 = path;
+        parents.into_iter().try_for_each(|parent| {
+            self.commit(Change {
+                is_confirmed: true,
+                directory: Some(parent),
+                ..Change::default()
+            })
+        })
     }
 
     fn compare(&mut self, batch: &Batch) -> Result<(), Failure> {

@@ -21,11 +21,6 @@ pub(super) fn readers(status: &Status) -> u16 {
     of(status) & read_bits(status)
 }
 
-/// Returns whether some users may not read the file or directory.
-pub(super) fn is_restricted(status: &Status) -> bool {
-    !of(status) & read_bits(status) != 0
-}
-
 /// Returns the mode of `found`, reduced if it is more readable than a source with mode `source`.
 pub(super) fn limited(found: &Status, source: u16) -> u16 {
     match of(found) & !source & read_bits(found) {

@@ -60,7 +60,7 @@ impl FileName {
     }
 }
 
-/// Returns the bytes that represent `name` in an `Offer` frame. Only Unix can send names that are
+/// Returns the bytes that represent `name` in an `Entry` frame. Only Unix can send names that are
 /// not UTF-8.
 pub(crate) fn to_wire(name: &OsStr) -> Result<&[u8], &'static str> {
     if !cfg!(unix) && name.to_str().is_none() {

@@ -8,13 +8,11 @@ use std::{io, mem};
 use self::batches::Batches;
 use super::digest::Digest;
 use super::failure::Failure;
-use super::protocol::{
-    self, Attributes, DATA_MAX, Frame, FrameError, Kind, OPEN_MAX, Problem, VERSION,
-};
+use super::protocol::{DATA_MAX, Frame, FrameError, Kind, OPEN_MAX, Problem, VERSION};
 use super::queue::{Prepared, Queue};
 use super::reading::{Reading, Version};
 use super::report::{Arrival, Stopwatch, escaped};
-use super::source::{Source, Type, bad_name};
+use super::source::{Source, Type};
 use super::wire::{Reply, UNCONFIRMED_MAX, Wire};
 use crate::transport::{self, Repairs};
 
@@ -25,19 +23,6 @@ mod upload;
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the receiver's first response before warning the user.
 const GREETING_WARNING: Duration = Duration::from_secs(5);
-
-/// Why a connection ended before the transfer did.
-pub(super) enum Stop {
-    Failed(Failure),
-    /// The rest needs a new connection.
-    Reconnect,
-}
-
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Self {
-        Stop::Failed(failure)
-    }
-}
 
 /// An entry that is offered, but not confirmed.
 struct Unconfirmed {
@@ -56,7 +41,6 @@ pub(super) struct Outgoing<'s, 'q> {
     wire: Wire<'s>,
     queue: &'s mut Queue<'q>,
     arrived: &'s mut dyn FnMut(&Arrival, Repairs),
-    is_version_2: bool,
     /// The current step, for error messages.
     doing: String,
     /// The directory that the receiver has selected.
@@ -69,8 +53,6 @@ pub(super) struct Outgoing<'s, 'q> {
     open: VecDeque<(u64, Option<Reading>)>,
     /// Present if the receiver is asked about batches before their entries are offered.
     batches: Option<Batches>,
-    /// Whether the user has been told that the receiver cannot restrict directories.
-    has_warned: bool,
     buffer: Vec<u8>,
     /// The stream's retransmission counters when the latest file was confirmed.
     repairs: Repairs,
@@ -86,7 +68,6 @@ impl<'s, 'q> Outgoing<'s, 'q> {
             wire,
             queue,
             arrived,
-            is_version_2: false,
             doing: "a greeting".into(),
             directory: Vec::new(),
             next_index: 0,
@@ -94,109 +75,37 @@ impl<'s, 'q> Outgoing<'s, 'q> {
             unanswered: VecDeque::new(),
             open: VecDeque::new(),
             batches: None,
-            has_warned: false,
             buffer: vec![0; DATA_MAX],
             repairs: Repairs::default(),
         }
     }
 
-    /// Sends the rest of the queue.
-    pub(super) fn run(mut self) -> Result<(), Stop> {
-        let result = self.greet().and_then(|()| self.entries());
-        let Err(Failure::AtPeer { problem, text }) = result else {
-            return Ok(result?);
-        };
-        let oldest = self.unconfirmed.values().next().map(|it| &it.source);
-        match (problem, oldest) {
-            (Problem::Busy, _) if !self.is_version_2 => {
-                let _ = self.wire.stream.shutdown(Shutdown::Write);
-                self.queue.pause(&text)?;
-                self.queue
-                    .put_back(self.unconfirmed.into_values().map(|it| it.source));
-                Err(Stop::Reconnect)
-            }
-            // A receiver of the first release reports such a name as a protocol violation.
-            (Problem::Protocol, Some(source))
-                if !self.is_version_2 && !protocol::is_legacy_name(&source.name) =>
-            {
-                let why = "the receiver's version accepts only UTF-8 names of up to 250 bytes";
-                Err(bad_name(&source.path, why).into())
-            }
-            _ => {
-                self.report_unsent();
-                Err(Failure::AtPeer { problem, text }.into())
-            }
-        }
-    }
-
-    /// Tells the user if a failure has cost other entries only because of the receiver's version.
-    fn report_unsent(&mut self) {
-        if !self.is_version_2 && (self.unconfirmed.len() > 1 || self.queue.next().is_some()) {
-            let note = "the rest is not sent, because an older receiver stops at a failure";
-            self.queue.terminal.problem(note);
-        }
-    }
-
-    /// Finds out whether the receiver supports version 2.
+    /// Exchanges `Hello` frames. A delay is no failure, because the path may have an outage.
     fn greet(&mut self) -> Result<(), Failure> {
-        if let Some(feature) = self.queue.sources.extension() {
-            return self.hello(feature);
-        }
-        let mut directories = Vec::new();
-        let first = loop {
-            match self.queue.next() {
-                Some(it) if it.source.kind == Type::Directory => directories.push(it.source),
-                file => break file,
-            }
-        };
-        let before = directories.len();
-        self.queue.put_back(directories.into_iter());
-        let Some(first) = first else {
-            return Ok(());
-        };
-        let source = first.source.clone();
-        self.offer(first)?;
-        self.flush()?;
-        match self.first_reply() {
-            Ok(Frame::Hello { version: VERSION.. }) => {
-                (self.is_version_2, self.next_index) = (true, 0);
-                (self.directory, self.unconfirmed, self.unanswered, self.open) = Default::default();
-                self.queue.insert(before, source);
-                Ok(())
-            }
-            reply => self.take(reply),
-        }
-    }
-
-    /// Asks for version 2, which `feature` needs.
-    fn hello(&mut self, feature: &'static str) -> Result<(), Failure> {
         self.write(&Frame::Hello { version: VERSION })?;
         self.flush()?;
-        match self.first_reply() {
-            Ok(Frame::Hello { version: VERSION.. }) => self.is_version_2 = true,
-            Ok(Frame::Failed {
-                problem: Problem::Protocol,
-                ..
-            }) => return Err(Failure::OldReceiver(feature)),
-            reply => self.take(reply)?,
-        }
-        Ok(())
-    }
-
-    /// Waits for the response to the greeting. A delay is no failure, because the path may have an
-    /// outage, or an older receiver may be reading a large partial file.
-    fn first_reply(&self) -> Reply {
-        self.wire.reply_within(GREETING_WARNING).unwrap_or_else(|| {
+        let reply = self.wire.reply_within(GREETING_WARNING).unwrap_or_else(|| {
             self.queue.terminal.problem(
                 "warning: the peer has not responded yet; check that the address is that of a \
                  receiver, and not of a tunnel",
             );
             self.wire.reply()
-        })
+        });
+        match reply {
+            Ok(Frame::Hello { version: VERSION.. }) => Ok(()),
+            Ok(Frame::Failed {
+                problem: Problem::Protocol,
+                ..
+            }) => Err(Failure::TooOld("receiver")),
+            Ok(frame) => Err(Failure::unexpected(frame)),
+            error => self.take(error),
+        }
     }
 
-    fn entries(&mut self) -> Result<(), Failure> {
-        if self.is_version_2 && self.queue.sources.options.may_exist {
+    /// Sends the queue.
+    pub(super) fn run(mut self) -> Result<(), Failure> {
+        self.greet()?;
+        if self.queue.sources.options.may_exist {
             self.batches = Some(Batches::new(self.queue));
         }
         loop {
@@ -251,18 +160,10 @@ impl<'s, 'q> Outgoing<'s, 'q> {
             self.write(&Frame::Failed { problem, text })?;
         }
         self.flush()?;
-        let closed = self.wire.stream.shutdown(Shutdown::Write);
-        if self.is_version_2 || self.directory.is_empty() {
-            // No kernel acknowledges the receiver's FIN once this process has exited.
-            self.wire.await_end(END_TIMEOUT);
-            return Ok(());
-        }
-        // In version 1, only the end of the receiver's stream confirms empty directories.
-        closed.map_err(|error| self.broken(&error))?;
-        match self.wire.reply() {
-            Err(FrameError::Ended) if !self.queue.interrupt.is_requested() => Ok(()),
-            reply => self.take(reply),
-        }
+        let _ = self.wire.stream.shutdown(Shutdown::Write);
+        // No kernel acknowledges the receiver's FIN once this process has exited.
+        self.wire.await_end(END_TIMEOUT);
+        Ok(())
     }
 
     fn select(&mut self, path: &[u8]) -> Result<(), Failure> {
@@ -275,24 +176,6 @@ impl<'s, 'q> Outgoing<'s, 'q> {
         })
     }
 
-    /// Sends a directory in version 1.
-    fn create_directory(&mut self, path: Vec<u8>, mode: u16) -> Result<(), Failure> {
-        let frame = Frame::Directory { path: path.clone() };
-        self.directory = path;
-        self.write(&frame)?;
-        if mode & 0o055 == 0o055 {
-            return Ok(());
-        }
-        // Only the answer to an offer shows that the receiver is an older one.
-        if self.next_index > 0 && !mem::replace(&mut self.has_warned, true) {
-            self.queue.terminal.problem(
-                "warning: an older receiver lets other users list private directories; \
-                 the files in them are made private instead",
-            );
-        }
-        self.write(&frame)
-    }
-
     fn offer(
         &mut self,
         Prepared {
@@ -301,17 +184,14 @@ impl<'s, 'q> Outgoing<'s, 'q> {
             reading,
         }: Prepared,
     ) -> Result<(), Failure> {
-        if !self.is_version_2 && source.kind == Type::Directory {
-            return self.create_directory(source.destination(), entry.properties.mode);
-        }
         let (index, path) = (self.next_index, source.destination());
         self.next_index += 1;
         let version = reading.as_ref().map(|it| Version::of(&it.metadata));
         let mut arrival = None;
         match entry.kind {
             Kind::File | Kind::Stream => {
-                // Version 1 cannot offer ahead, and a file that has changed should not wait again.
-                let is_next = !self.is_version_2 || source.changes > 0;
+                // A file that has changed should not wait again.
+                let is_next = source.changes > 0;
                 self.open.push_back((index, reading.filter(|_| is_next)));
                 self.unanswered.push_back(index);
             }
@@ -328,20 +208,6 @@ impl<'s, 'q> Outgoing<'s, 'q> {
             }
             _ => {}
         }
-        let frame = match self.is_version_2 {
-            true => Frame::Entry(entry),
-            false => Frame::Offer {
-                size: entry.size,
-                resume: entry.resume,
-                attributes: Attributes {
-                    is_executable: entry.properties.mode & 0o100 != 0,
-                    is_private: source.is_hidden || entry.properties.mode & 0o044 != 0o044,
-                    may_exist: entry.may_exist,
-                    may_upgrade: index == 0,
-                },
-                name: entry.name,
-            },
-        };
         let (directory, watch) = (source.directory.clone(), Stopwatch::start());
         self.unconfirmed.insert(
             index,
@@ -354,7 +220,7 @@ impl<'s, 'q> Outgoing<'s, 'q> {
             },
         );
         self.select(&directory)?;
-        self.write(&frame)
+        self.write(&Frame::Entry(entry))
     }
 
     fn write(&mut self, frame: &Frame) -> Result<(), Failure> {
@@ -400,19 +266,12 @@ impl<'s, 'q> Outgoing<'s, 'q> {
                 }
                 Ok(())
             }
-            Frame::Verified { digest } if !self.is_version_2 => {
-                let oldest = self.unconfirmed.pop_first();
-                self.confirm(oldest.map(|it| it.1), Some(digest))
-            }
-            Frame::Done { index } if self.is_version_2 => {
-                let entry = self.unconfirmed.remove(&index);
-                self.confirm(entry, None)
-            }
+            Frame::Done { index } => self.confirm(index),
             Frame::Rejected {
                 index,
                 problem,
                 text,
-            } if self.is_version_2 => {
+            } => {
                 // The entry is missing if the sender has canceled it.
                 if let Some(entry) = self.unconfirmed.remove(&index) {
                     self.queue
@@ -433,28 +292,16 @@ impl<'s, 'q> Outgoing<'s, 'q> {
         }
     }
 
-    /// Reports a stored entry. `arrived` is the receiver's digest, which only version 1 sends.
-    fn confirm(
-        &mut self,
-        entry: Option<Unconfirmed>,
-        arrived: Option<Digest>,
-    ) -> Result<(), Failure> {
+    /// Reports a stored entry.
+    fn confirm(&mut self, index: u64) -> Result<(), Failure> {
         let is_sent = |it: &Unconfirmed| {
             it.arrival.is_some() || !matches!(it.source.kind, Type::File | Type::Stdin)
         };
-        let entry = entry
+        let entry = (self.unconfirmed.remove(&index))
             .filter(is_sent)
             .ok_or(Failure::Protocol("it answered before the end of a file"))?;
         let digest = entry.arrival.as_ref().map(|it| it.digest);
         if let Some(mut arrival) = entry.arrival {
-            if let Some(arrived) = arrived.filter(|it| *it != arrival.digest) {
-                let (name, sent) = (escaped(arrival.path), arrival.digest);
-                return Err(Failure::DigestMismatch {
-                    name,
-                    sent,
-                    arrived,
-                });
-            }
             arrival.elapsed = entry.watch.elapsed();
             let before = mem::replace(&mut self.repairs, transport::repairs(self.wire.stream));
             let repairs = Repairs {

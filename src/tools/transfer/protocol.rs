@@ -11,50 +11,12 @@
 //!
 //! | kind | frame | from | body |
 //! |---|---|---|---|
-//! | 1 | `Offer` | sender | size of the file (64 bits), flags (8 bits), name |
 //! | 2 | `Part` | receiver | length of its partial file (64 bits), SHA-256 of that (32 bytes) |
 //! | 3 | `Start` | sender | offset of the data: 0, or the length in `Part` (64 bits) |
 //! | 4 | `Data` | sender | 1 to [`DATA_MAX`] bytes of the file |
 //! | 5 | `End` | sender | SHA-256 of the whole file (32 bytes) |
-//! | 6 | `Verified` | receiver | SHA-256 of the stored file (32 bytes) |
 //! | 7 | `Failed` | both | problem code (8 bits), message (UTF-8, at most [`TEXT_MAX`] bytes) |
-//! | 8 | `Directory` | sender | the directory to create for the next files: names joined by `/` |
-//!
-//! The flag bits are 1 to resume, 2 for an executable file, 4 for a private file, 8 if an identical
-//! existing file counts as received, and 16 if the sender supports version 2. The first release
-//! treats any nonzero flags as a request to resume, and does not support `Directory`.
-//!
-//! A name has 1 to [`NAME_MAX`] bytes and is UTF-8, unless a Unix sender's file name is not.
-//! The first release reports a protocol violation for some names: see [`is_legacy_name`].
-//!
-//! Numbers are in network byte order. The exchange for each file is:
-//!
-//! ```text
-//! sender     Offer -->            Start, Data, Data, .., End -->
-//! receiver             <-- Part                                   <-- Verified
-//! ```
-//!
-//! A sender that starts at offset 0 need not wait for `Part`, and no sender needs to wait for
-//! `Verified`. The responses of each kind arrive in the order of the offers.
-//!
-//! `Failed` may be sent instead of any frame, and ends the transfer. The receiver may send it while
-//! data is still arriving. The sender closes the stream after the last file.
-//!
-//! Each frame's length is checked against the bounds for its kind before the body is read, so a
-//! control frame never needs more than [`BODY_MAX`] bytes of memory.
-//!
-//! # Version 2
-//!
-//! A sender that needs version 2 begins with `Hello`, which an older receiver rejects. Any other
-//! sender begins with at most one `Directory` and an `Offer` with flag 16, and waits. An older
-//! receiver ignores the flag and continues with version 1. A newer one discards these frames. It
-//! answers both beginnings with `Hello`, and the transfer starts afresh.
-//!
-//! A sender that has only directories cannot offer anything, and stays with version 1. It sends the
-//! `Directory` frame of a private directory twice in a row, which an older receiver ignores.
-//!
-//! | kind | frame | from | body |
-//! |---|---|---|---|
+//! | 8 | `Directory` | sender | the directory of the next entries: names joined by `/` |
 //! | 9 | `Hello` | both | the highest version that this side supports (8 bits) |
 //! | 10 | `Entry` | sender | see [`Entry`] |
 //! | 11 | `Done` | receiver | index of the entry, counted from 0 (64 bits) |
@@ -64,9 +26,22 @@
 //! | 15 | `Batch` | sender | see [`Batch`] |
 //! | 16 | `Verdict` | receiver | the answer to the oldest `Batch` (8 bits, in the order of [`Verdict`]) |
 //!
-//! `Entry` replaces `Offer`, and `Done` replaces `Verified`. `Directory` selects an existing
-//! directory, or the top one if its path is empty. `Rejected` may come at any time, and ends only
-//! its entry.
+//! Numbers are in network byte order. A name has 1 to [`NAME_MAX`] bytes and is UTF-8, unless a Unix
+//! sender's file name is not. Each frame's length is checked against the bounds for its kind before
+//! the body is read, so a control frame never needs more than [`BODY_MAX`] bytes of memory.
+//!
+//! The sender begins with `Hello`, and waits for the receiver's. The exchange for each file is:
+//!
+//! ```text
+//! sender     Entry -->            Start, Data, Data, .., End -->
+//! receiver             <-- Part                                   <-- Done
+//! ```
+//!
+//! A sender that starts at offset 0 need not wait for `Part`, and no sender needs to wait for
+//! `Done`. The sender closes the stream after the last entry.
+//!
+//! `Directory` selects an existing directory, or the top one if its path is empty. `Rejected` may
+//! come at any time, and ends only its entry. `Failed` may replace any frame, and ends the transfer.
 //!
 //! Each file or stream gets a `Part` and is then open, even if it is rejected. Up to [`OPEN_MAX`]
 //! may be open, so resuming does not wait a round trip for each. `Start`, `Data`, `Hole` and `End`
@@ -75,6 +50,16 @@
 //!
 //! A `Batch` asks whether the receiver has a run of a tree's entries, without naming them. The run
 //! starts after the previous batch, or with the top directory if that batch was in another tree.
+//!
+//! # Senders of release 0.1.4
+//!
+//! The receiver also accepts the two other beginnings that such a sender has:
+//!
+//! * At most one `Directory`, which is discarded, and a frame of kind 1. That holds a size (64 bits),
+//!   flags (8 bits) and a name. It counts as a `Hello` of version 2 with flag 16, and of version 1
+//!   without it.
+//! * Nothing but `Directory` frames, if it has no file. Each creates its directory, and a repeated
+//!   one makes it private. The end of the receiver's stream confirms them.
 
 use std::io::{self, Read, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -87,8 +72,6 @@ pub const PREFACE: [u8; 8] = *b"aqfile\x00\x01";
 pub const DATA_MAX: usize = 256 << 10;
 /// The longest file name in bytes, as on common file systems.
 pub const NAME_MAX: usize = 255;
-/// The longest file name in bytes that the first release can decode.
-const LEGACY_NAME_MAX: usize = 250;
 /// The longest message in a `Failed` frame, in bytes.
 pub const TEXT_MAX: usize = 512;
 /// The longest body of a frame other than `Data`, in bytes. It is that of a `Batch`.
@@ -110,12 +93,6 @@ const NANOS_PER_SECOND: u128 = 1_000_000_000;
 /// A frame. `Data` represents only the header; its payload follows on the stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Frame {
-    Offer {
-        size: u64,
-        resume: bool,
-        attributes: Attributes,
-        name: Vec<u8>,
-    },
     Directory {
         path: Vec<u8>,
     },
@@ -130,9 +107,6 @@ pub enum Frame {
         length: usize,
     },
     End {
-        digest: Digest,
-    },
-    Verified {
         digest: Digest,
     },
     Failed {
@@ -331,18 +305,6 @@ fn to_bits<const N: usize>(flags: [bool; N]) -> u8 {
     flags.fold(0, |bits, flag| bits << 1 | u8::from(flag))
 }
 
-/// How an offered file is to be stored.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Attributes {
-    pub is_executable: bool,
-    /// Only the file's owner has access.
-    pub is_private: bool,
-    /// An existing file with the same content counts as received.
-    pub may_exist: bool,
-    /// The sender supports version 2.
-    pub may_upgrade: bool,
-}
-
 /// The error code in a `Failed` frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Problem {
@@ -420,23 +382,6 @@ impl Frame {
 
     fn encode(&self) -> (u8, Vec<u8>) {
         match self {
-            Frame::Offer {
-                size,
-                resume,
-                attributes,
-                name,
-            } => {
-                let mut body = size.to_be_bytes().to_vec();
-                body.push(to_bits([
-                    *resume,
-                    attributes.is_executable,
-                    attributes.is_private,
-                    attributes.may_exist,
-                    attributes.may_upgrade,
-                ]));
-                body.extend_from_slice(name);
-                (1, body)
-            }
             Frame::Part { length, digest } => {
                 let mut body = length.to_be_bytes().to_vec();
                 body.extend_from_slice(&digest.0);
@@ -446,7 +391,6 @@ impl Frame {
             Frame::Start { offset } => (3, offset.to_be_bytes().to_vec()),
             Frame::Data { .. } => (4, Vec::new()),
             Frame::End { digest } => (5, digest.0.to_vec()),
-            Frame::Verified { digest } => (6, digest.0.to_vec()),
             Frame::Failed { problem, text } => {
                 let mut body = vec![problem.code()];
                 body.extend_from_slice(shortened(text).as_bytes());
@@ -491,7 +435,7 @@ impl Frame {
             2 => 8 + DIGEST..=8 + DIGEST,
             3 | 11 | 14 => 8..=8,
             4 => 1..=DATA_MAX,
-            5 | 6 => DIGEST..=DIGEST,
+            5 => DIGEST..=DIGEST,
             7 => 1..=1 + TEXT_MAX,
             8 => 0..=PATH_MAX,
             9 | 16 => 1..=1,
@@ -517,20 +461,9 @@ impl Frame {
         let mut fields = Fields(body);
         Ok(match kind {
             1 => {
-                let (size, [flags]) = (fields.number()?, fields.take()?);
-                let [resume, is_executable, is_private, may_exist, may_upgrade] =
-                    [1, 2, 4, 8, 16].map(|bit| flags & bit != 0);
-                Frame::Offer {
-                    size,
-                    resume,
-                    attributes: Attributes {
-                        is_executable,
-                        is_private,
-                        may_exist,
-                        may_upgrade,
-                    },
-                    name: fields.0.to_vec(),
-                }
+                let [.., flags] = fields.take::<9>()?;
+                let version = if flags & 16 != 0 { 2 } else { 1 };
+                Frame::Hello { version }
             }
             8 => Frame::Directory {
                 path: body.to_vec(),
@@ -543,9 +476,6 @@ impl Frame {
                 offset: fields.number()?,
             },
             5 => Frame::End {
-                digest: Digest(fields.take()?),
-            },
-            6 => Frame::Verified {
                 digest: Digest(fields.take()?),
             },
             9 => Frame::Hello {
@@ -580,11 +510,6 @@ impl Frame {
             }
         })
     }
-}
-
-/// Returns whether a receiver of the first release can decode an offer of `name`.
-pub fn is_legacy_name(name: &[u8]) -> bool {
-    name.len() <= LEGACY_NAME_MAX && std::str::from_utf8(name).is_ok()
 }
 
 /// Fills `buffer`. Returns `false` if the stream ended before the first byte.

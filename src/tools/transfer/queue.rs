@@ -39,7 +39,6 @@ pub(super) struct Prepared {
 pub(super) struct Queue<'s> {
     pub(super) sources: &'s Sources,
     pub(super) terminal: &'s Terminal,
-    pub(super) interrupt: &'s Interrupt,
     pub(super) bar: ProgressBar,
     /// Whether the sender has abandoned an entry that the receiver does not know to have failed.
     pub(super) has_own_failure: bool,
@@ -63,7 +62,7 @@ impl<'s> Queue<'s> {
     pub(super) fn new(
         sources: &'s Sources,
         terminal: &'s Terminal,
-        interrupt: &'s Interrupt,
+        interrupt: &Interrupt,
         bar: ProgressBar,
     ) -> Self {
         let (wake, woken) = mpsc::channel();
@@ -72,7 +71,6 @@ impl<'s> Queue<'s> {
         Queue {
             sources,
             terminal,
-            interrupt,
             bar,
             has_own_failure: false,
             woken,
@@ -120,16 +118,6 @@ impl<'s> Queue<'s> {
     /// Returns the number of entries that are ready to be offered.
     pub(super) fn len(&self) -> usize {
         self.ready.len()
-    }
-
-    /// Puts `sources` before all other entries.
-    pub(super) fn put_back(&mut self, sources: impl DoubleEndedIterator<Item = Source>) {
-        sources.rev().for_each(|it| self.ready.push_front(it));
-    }
-
-    /// Puts `source` after the first `position` entries that were put back.
-    pub(super) fn insert(&mut self, position: usize, source: Source) {
-        self.ready.insert(position, source);
     }
 
     /// Returns whether there is no reason to connect, because every entry has failed.
@@ -274,7 +262,7 @@ impl<'s> Queue<'s> {
     }
 
     /// Waits before a busy file is offered again. `text` is the receiver's message.
-    pub(super) fn pause(&mut self, text: &str) -> Result<(), Failure> {
+    fn pause(&mut self, text: &str) -> Result<(), Failure> {
         let timeout = BUSY_PAUSE * BUSY_RETRIES;
         if self.busy_retries == BUSY_RETRIES {
             return Err(Failure::StillBusy {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use aqueduct::CloseReason;
 
 use super::failure::Failure;
-use super::outgoing::{Outgoing, Stop};
+use super::outgoing::Outgoing;
 use super::queue::Queue;
 use super::report::{Arrival, Terminal};
 use super::source::Sources;
@@ -62,23 +62,19 @@ impl Sender {
         let size = io::stderr().is_terminal().then(|| sources.size());
         let bar = self.terminal.bar("", size.unwrap_or(0), 0);
         let mut queue = Queue::new(sources, &self.terminal, &self.interrupt, bar);
-        while !queue.has_only_failures() {
-            match self.send_once(&mut queue, to, arrived) {
-                Ok(()) => break,
-                Err(Stop::Reconnect) => {}
-                Err(Stop::Failed(failure)) => return Err(failure),
-            }
+        if !queue.has_only_failures() {
+            self.send_queue(&mut queue, to, arrived)?;
         }
         queue.finish()
     }
 
-    /// Sends the rest of `queue` over one stream.
-    fn send_once(
+    /// Connects, and sends `queue`.
+    fn send_queue(
         &self,
         queue: &mut Queue<'_>,
         (name, addresses): (&str, &[SocketAddr]),
         arrived: &mut dyn FnMut(&Arrival, Repairs),
-    ) -> Result<(), Stop> {
+    ) -> Result<(), Failure> {
         let stream = transport::connect(addresses).map_err(|it| connect_failure(name, it))?;
         Server::Receive
             .check(&stream)
@@ -96,14 +92,14 @@ impl Sender {
         });
         drop(watched);
         let refusal = stream.info().reset_code.and_then(refusal);
-        let is_lost = matches!(result, Err(Stop::Failed(Failure::PeerGone { .. })));
+        let is_lost = matches!(result, Err(Failure::PeerGone { .. }));
         if is_lost && !self.interrupt.is_requested() {
             stream.abort(ABANDONED);
         }
         transport::close(stream, CLOSE);
         match result {
-            Err(_) if self.interrupt.is_requested() => Err(Failure::Interrupted.into()),
-            Err(stop) => Err(refusal.map_or(stop, Stop::Failed)),
+            Err(_) if self.interrupt.is_requested() => Err(Failure::Interrupted),
+            Err(failure) => Err(refusal.unwrap_or(failure)),
             Ok(()) => Ok(()),
         }
     }

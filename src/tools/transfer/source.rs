@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::failure::Failure;
-use super::mode;
 use super::name::{self, join};
 use super::protocol::PATH_MAX;
 use super::report::Stopwatch;
@@ -51,8 +50,6 @@ pub(super) struct Source {
     pub(super) directory: Vec<u8>,
     /// The receiver decides whether its system allows the name.
     pub(super) name: Vec<u8>,
-    /// Whether some users may not read one of the sent directories above this entry.
-    pub(super) is_hidden: bool,
     /// How often the file has changed before it was completely read.
     pub(super) changes: u8,
     /// Whether the receiver is known to have no part of it.
@@ -89,7 +86,7 @@ impl Source {
 
 /// The paths to send.
 pub struct Sources {
-    /// Files come first, because version 1 cannot return to the top directory.
+    /// Files come before directories.
     roots: Vec<Source>,
     /// The paths whose name an earlier one has.
     duplicates: Vec<PathBuf>,
@@ -178,13 +175,6 @@ impl Sources {
             || parents.any(|(at, local)| (self.is_growing)(&path[..at], local, true))
     }
 
-    /// Returns what the transfer needs version 2 of the protocol for, if anything.
-    pub(super) fn extension(&self) -> Option<&'static str> {
-        let has_stdin = self.roots.iter().any(|it| it.kind == Type::Stdin);
-        let archive = self.options.archive.then_some("--archive");
-        archive.or(has_stdin.then_some("standard input"))
-    }
-
     /// Returns the total size of the files.
     pub(super) fn size(&self) -> u64 {
         let files = self.walk().flatten().filter(|it| it.kind == Type::File);
@@ -214,7 +204,6 @@ fn root(kind: Type, path: &Path, name: Option<&OsStr>) -> Source {
         listed_in: None,
         directory: Vec::new(),
         name: name.unwrap_or_default().as_encoded_bytes().to_vec(),
-        is_hidden: false,
         changes: 0,
         is_new: false,
     }
@@ -228,19 +217,18 @@ pub(super) struct Walk<'s> {
     duplicates: std::slice::Iter<'s, PathBuf>,
     /// The entries of `parent` that are not directories, and are still to be visited.
     listed: VecDeque<(Box<OsStr>, fs::FileType)>,
-    /// The path and the destination of the current directory, and whether its entries are hidden.
-    parent: Option<(PathBuf, Vec<u8>, bool)>,
+    /// The path and the destination of the current directory.
+    parent: Option<(PathBuf, Vec<u8>)>,
     parent_metadata: Option<Arc<Metadata>>,
     watch: Stopwatch,
 }
 
 impl Walk<'_> {
     fn child(&self, kind: Type, name: &OsStr) -> Source {
-        let (path, directory, is_hidden) = self.parent.clone().unwrap_or_default();
+        let (path, directory) = self.parent.clone().unwrap_or_default();
         Source {
             listed_in: self.parent_metadata.clone(),
             directory,
-            is_hidden,
             ..root(kind, &path.join(name), Some(name))
         }
     }
@@ -282,8 +270,7 @@ impl Walk<'_> {
             !(self.sources.is_excluded)(&destination, &source.path.join(&**name), kind.is_dir())
         });
         children.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-        let is_hidden = source.is_hidden || mode::is_restricted(&Status::from(&metadata));
-        self.parent = Some((source.path.clone(), directory, is_hidden));
+        self.parent = Some((source.path.clone(), directory));
         self.parent_metadata = Some(Arc::new(metadata));
         for (name, _) in children.iter().rev().filter(|it| it.1.is_dir()) {
             self.left.push(self.child(Type::Directory, name));

@@ -51,13 +51,13 @@ pub(super) fn locate(inbox: &Inbox, path: &[u8]) -> Result<Place, Failure> {
     Ok(place)
 }
 
-/// Like [`locate`], but creates missing directories, and appends each parent to `parents`.
+/// Creates the missing directories of `path`, and appends each parent to `parents`.
 pub(super) fn create_all(
     inbox: &Inbox,
     path: &[u8],
     parents: &mut Vec<Place>,
     spellings: &mut Spellings,
-) -> Result<Place, Failure> {
+) -> Result<(), Failure> {
     let mut place = inbox.directory().clone();
     for name in parse(path)? {
         place = place.child(name.as_os_str());
@@ -65,7 +65,7 @@ pub(super) fn create_all(
         create(&place, 0o777)?;
         parents.push(place.parent());
     }
-    Ok(place)
+    Ok(())
 }
 
 /// Creates a directory unless it exists. Returns whether it is new.

@@ -1,11 +1,11 @@
-//! Version 2 of the protocol, and files that change.
+//! Links, and the bound on open files.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 
-use super::protocol::{Entry, Frame, Kind, OPEN_MAX, PREFACE, Problem, VERSION};
-use super::{Listener, Receiver, Stream, TestDirs, send, sha256};
+use super::protocol::{Entry, Frame, Kind, OPEN_MAX, Problem};
+use super::{Receiver, Stream, TestDirs, sha256};
 
 fn entry(name: &str, kind: Kind) -> Frame {
     let (name, resume, may_exist) = (name.into(), true, true);
@@ -21,12 +21,10 @@ fn entry(name: &str, kind: Kind) -> Frame {
 /// Greets the receiver, and sends `frames`.
 fn start(receiver: &Receiver, frames: impl IntoIterator<Item = Frame>) -> Stream {
     let (mut stream, mut bytes) = (receiver.fake_sender(), Vec::new());
-    let hello = Frame::Hello { version: VERSION };
-    for frame in [hello.clone()].into_iter().chain(frames) {
+    for frame in frames {
         frame.write(&mut bytes).unwrap();
     }
     stream.write_all(&bytes).unwrap();
-    assert_eq!(Frame::read(&mut stream).unwrap(), hello);
     stream
 }
 
@@ -98,34 +96,4 @@ fn open_offers_are_bounded() {
         ),
         "{last:?}"
     );
-}
-
-#[test]
-fn old_receiver_never_verifies_a_changed_file() {
-    let dirs = TestDirs::new();
-    let listener = Listener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let sender = send(&[&dirs.source("a", b"old")], &[], &address);
-    let (mut stream, _) = listener.accept().unwrap();
-    stream.read_exact(&mut [0; PREFACE.len()]).unwrap();
-    Frame::read(&mut stream).unwrap();
-    let changed = std::fs::File::options()
-        .write(true)
-        .open(dirs.source("a", b"new"));
-    changed
-        .unwrap()
-        .set_modified(std::time::UNIX_EPOCH)
-        .unwrap();
-    let digest = sha256(b"");
-    Frame::Part { length: 0, digest }
-        .write(&mut stream)
-        .unwrap();
-    assert_eq!(
-        Frame::read(&mut stream).unwrap(),
-        Frame::Start { offset: 0 }
-    );
-    assert_eq!(Frame::read(&mut stream).unwrap(), Frame::Data { length: 3 });
-    stream.read_exact(&mut [0; 3]).unwrap();
-    assert!(matches!(Frame::read(&mut stream), Ok(Frame::Failed { .. })));
-    sender.finish().expect_error(3, "changed while it was read");
 }

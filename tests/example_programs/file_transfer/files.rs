@@ -2,14 +2,13 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::protocol::{Frame, PREFACE, Problem};
-use super::{Listener, TestDirs, content, data, offer, send, sha256};
+use super::protocol::{Frame, Problem};
+use super::{HELLO, TestDirs, accept, content, data, fake_receiver, offer, send, sha256};
 use crate::example_programs::process::Output;
 
 const RESUMED: &str = "resumed after";
@@ -126,7 +125,10 @@ fn failed_digest_check_leaves_existing_partial_file_unchanged() {
     Frame::End { digest }.write(&mut &stream).unwrap();
     assert!(matches!(
         Frame::read(&mut &stream),
-        Ok(Frame::Failed { .. })
+        Ok(Frame::Rejected {
+            problem: Problem::DigestMismatch,
+            ..
+        })
     ));
     drop(stream);
     receiver.process.finish().expect(9);
@@ -150,18 +152,16 @@ fn the_sender_refuses_special_files_without_waiting() {
 #[test]
 fn the_sender_refuses_a_file_that_becomes_a_fifo() {
     let dirs = TestDirs::new();
-    let (first, second) = (dirs.source("first", b""), dirs.source("second", b""));
-    let listener = Listener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let sender = send(&[&first, &second], &[], &address);
-    let (mut stream, _) = listener.accept().unwrap();
+    let (first, second) = (dirs.source("first", b"1"), dirs.source("second", b""));
+    let (sender, mut stream) = fake_receiver(&[&first, &second], &[]);
     fs::remove_file(&second).unwrap();
     make_fifo(&second);
-    let digest = sha256(b"");
-    Frame::Part { length: 0, digest }
-        .write(&mut stream)
-        .unwrap();
-    Frame::Verified { digest }.write(&mut stream).unwrap();
+    HELLO.write(&mut stream).unwrap();
+    let digest = sha256(b"1");
+    assert_eq!(accept(&stream, "first", b"1"), Frame::End { digest });
+    Frame::Done { index: 0 }.write(&mut stream).unwrap();
+    assert!(matches!(Frame::read(&mut stream), Ok(Frame::Failed { .. })));
+    drop(stream);
     sender
         .finish()
         .expect_error(3, "second: it is not a plain file");
@@ -200,21 +200,9 @@ fn a_name_that_is_not_utf_8_arrives_unchanged() {
     let receiver = dirs.receiver(&["--once"]);
     let mut stream = receiver.fake_sender();
     let (name, digest) = (b"caf\xe9", sha256(b""));
-    let offered = Frame::Offer {
-        size: 0,
-        resume: false,
-        attributes: Default::default(),
-        name: name.into(),
-    };
-    for frame in [offered, Frame::Start { offset: 0 }, Frame::End { digest }] {
-        frame.write(&mut stream).unwrap();
-    }
-    for reply in [
-        Frame::Part { length: 0, digest },
-        Frame::Verified { digest },
-    ] {
-        assert_eq!(Frame::read(&mut stream).unwrap(), reply);
-    }
+    assert_eq!(offer(&stream, name, 0), Frame::Part { length: 0, digest });
+    Frame::End { digest }.write(&mut stream).unwrap();
+    assert_eq!(Frame::read(&mut stream).unwrap(), Frame::Done { index: 0 });
     drop(stream);
     let output = receiver.process.finish();
     assert!(output.stdout.contains(r"received caf\xe9 "), "{output:?}");
@@ -222,19 +210,22 @@ fn a_name_that_is_not_utf_8_arrives_unchanged() {
 }
 
 #[test]
-fn name_too_long_for_old_receiver_is_reported() {
+fn file_that_changes_after_its_offer_is_canceled_and_offered_again() {
     let dirs = TestDirs::new();
-    let listener = Listener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let sender = send(&[&dirs.source(&"n".repeat(251), b"")], &[], &address);
-    let (mut stream, _) = listener.accept().unwrap();
-    stream.read_exact(&mut [0; PREFACE.len()]).unwrap();
-    let reply = Frame::Failed {
-        problem: Problem::Protocol,
-        text: "the length of a frame is out of its bounds".into(),
-    };
-    reply.write(&mut stream).unwrap();
-    sender.finish().expect_error(3, "names of up to 250 bytes");
+    let path = dirs.source("a", b"old");
+    let (sender, mut stream) = fake_receiver(&[&path], &["--resume"]);
+    HELLO.write(&mut stream).unwrap();
+    assert!(matches!(Frame::read(&mut stream), Ok(Frame::Entry(_))));
+    dirs.source("a", b"newer");
+    let (length, digest) = (0, sha256(b""));
+    Frame::Part { length, digest }.write(&mut stream).unwrap();
+    assert_eq!(Frame::read(&mut stream).unwrap(), Frame::Cancel);
+    let digest = sha256(b"newer");
+    assert_eq!(accept(&stream, "a", b"newer"), Frame::End { digest });
+    Frame::Done { index: 1 }.write(&mut stream).unwrap();
+    assert!(Frame::read(&mut stream).is_err());
+    drop(stream);
+    sender.finish().expect(0);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::super::digest::Hasher;
 use super::super::failure::Failure;
-use super::super::protocol::{DATA_MAX, Frame, Problem};
+use super::super::protocol::{DATA_MAX, Frame};
 use super::super::reading::{Outcome, Reading, Version};
 use super::super::report::{Arrival, Stopwatch, escaped};
 use super::super::source::{Source, Type, unreadable};
@@ -70,23 +70,12 @@ impl Outgoing<'_, '_> {
         }
     }
 
-    /// Withdraws a file that cannot be read. In version 1, that ends the transfer.
+    /// Withdraws a file that cannot be read.
     fn cancel(&mut self, index: u64, failure: Failure) -> Result<(), Failure> {
-        let entry = self.unconfirmed.remove(&index);
-        if self.is_version_2 {
-            if let Some(entry) = entry {
-                self.queue.retry_or_fail(entry.source, failure);
-            }
-            return self.write(&Frame::Cancel);
+        if let Some(entry) = self.unconfirmed.remove(&index) {
+            self.queue.retry_or_fail(entry.source, failure);
         }
-        // Errors here mean that the receiver is gone too.
-        while !self.unconfirmed.is_empty() && self.take_next().is_ok() {}
-        let (problem, text) = (Problem::Other, failure.to_string());
-        let _ = self
-            .write(&Frame::Failed { problem, text })
-            .and_then(|()| self.flush());
-        self.report_unsent();
-        Err(failure)
+        self.write(&Frame::Cancel)
     }
 
     /// Waits until the receiver has answered the offer, or has rejected the file.
@@ -111,8 +100,7 @@ impl Outgoing<'_, '_> {
         reading: Option<Reading>,
     ) -> Result<Option<Sent>, Failure> {
         let (options, size) = (self.queue.sources.options, offered.map_or(0, |it| it.size));
-        // In version 1, sending a small file again is faster than a round trip.
-        if options.resume && !source.is_new && (self.is_version_2 || size > DATA_MAX as u64) {
+        if options.resume && !source.is_new {
             self.await_part(index)?;
         }
         let mut reading = reading.map_or_else(|| Reading::open(source), Ok)?;

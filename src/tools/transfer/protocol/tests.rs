@@ -3,15 +3,6 @@ use super::*;
 fn every_frame() -> Vec<Frame> {
     let digest = Digest([7; 32]);
     vec![
-        Frame::Offer {
-            size: u64::MAX,
-            resume: true,
-            attributes: Attributes {
-                is_private: true,
-                ..Attributes::default()
-            },
-            name: "größe.txt".into(),
-        },
         Frame::Directory { path: "a/b".into() },
         Frame::Part {
             length: 1 << 40,
@@ -20,7 +11,6 @@ fn every_frame() -> Vec<Frame> {
         Frame::Start { offset: 5 },
         Frame::Data { length: DATA_MAX },
         Frame::End { digest },
-        Frame::Verified { digest },
         Frame::Failed {
             problem: Problem::DiskFull,
             text: "no space left".into(),
@@ -122,12 +112,6 @@ fn empty_data_frame_is_rejected() {
         Frame::read(&mut &[4, 0, 0, 0, 0][..]),
         Err(FrameError::Malformed(_))
     ));
-}
-
-#[test]
-fn legacy_names_are_utf_8_of_at_most_250_bytes() {
-    assert!(is_legacy_name(&[b'n'; 250]));
-    assert!(!is_legacy_name(&[b'n'; 251]) && !is_legacy_name(b"\xff"));
 }
 
 #[test]
