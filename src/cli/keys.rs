@@ -27,7 +27,7 @@ pub(crate) struct ClientKeys {
     #[arg(long, value_name = "FILE", requires = "peer")]
     key: Option<PathBuf>,
     /// Comma-separated files of the server's public keys, or of ssh-keyscan's output for it
-    #[arg(long, value_name = "FILES")]
+    #[arg(long, value_name = "FILES", value_delimiter = ',')]
     peer: Vec<PathBuf>,
 }
 
@@ -74,12 +74,7 @@ impl ServerKeys {
 
 impl ClientKeys {
     pub(crate) fn config(&self) -> Result<Config, Error> {
-        // Earlier releases did not split this flag, so the name of an existing file stays whole.
-        let split = |path: &PathBuf| match path.to_str().filter(|_| !path.exists()) {
-            Some(list) => Vec::from_iter(list.split(',').map(PathBuf::from)),
-            None => vec![path.clone()],
-        };
-        let lists = self.peer.iter().flat_map(split).map(read_server_keys);
+        let lists = self.peer.iter().map(read_server_keys);
         lists
             .collect::<Result<Vec<_>, _>>()
             .and_then(|lists| config(self.key.as_ref(), lists.concat()))

@@ -13,6 +13,7 @@ pub struct Keys {
         visible_alias = "allow",
         global = true,
         value_name = "FILES",
+        value_delimiter = ',',
         requires = "key"
     )]
     peer: Vec<PathBuf>,
@@ -21,13 +22,7 @@ pub struct Keys {
 impl Keys {
     /// Returns the files of the private key and of the trusted keys, or `None` for plaintext.
     pub fn files(&self) -> Option<(&Path, Vec<&Path>)> {
-        let peers = self.peer.iter().flat_map(|path| {
-            // The name of an existing file may contain a comma.
-            match path.to_str().filter(|_| !path.exists()) {
-                Some(list) => list.split(',').map(Path::new).collect(),
-                None => vec![path.as_path()],
-            }
-        });
+        let peers = self.peer.iter().map(PathBuf::as_path);
         Some((self.key.as_deref()?, peers.collect()))
     }
 }

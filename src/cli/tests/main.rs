@@ -152,16 +152,11 @@ fn nohup_is_respected_without_proc() {
 #[test]
 fn key_flags_are_repeated_or_separated_by_commas() {
     let sandbox = Sandbox::new();
-    std::fs::copy(sandbox.path("server.pub"), sandbox.path("a,b")).unwrap();
     let allow = "--allow server.pub,unknown.pub --allow client.pub";
     let (_receiver, address) = sandbox.serve(&format!(
         "receive 127.0.0.1:0 --into inbox --force --key server {allow}"
     ));
-    for peer in [
-        "unknown.pub,server.pub",
-        "server.pub --peer unknown.pub",
-        "a,b",
-    ] {
+    for peer in ["unknown.pub,server.pub", "server.pub --peer unknown.pub"] {
         let command = format!("send client.pub {address} --key client --peer {peer}");
         sandbox.run(&command).expect(0, "1 file");
     }
