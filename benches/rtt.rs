@@ -2,7 +2,7 @@
 //!
 //! `cargo bench --bench rtt` runs a criterion group. `-- --compare` instead prints p50, p99 and the
 //! connection rate, with bare UDP as a baseline. Results depend heavily on whether the processes
-//! share a CPU. Use `--placement` to control that.
+//! share a CPU. Add `--placement` to control that.
 
 use std::io;
 use std::process::ExitCode;

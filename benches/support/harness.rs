@@ -1,13 +1,12 @@
 //! The command line and servers of the `throughput` and `rtt` benchmarks.
 //!
-//! By default they run criterion groups. The comparison flags select a second mode, which
+//! By default they run criterion groups. `--compare` selects a second mode, which
 //! interleaves rounds of all transports so that a noisy machine affects each equally.
 
 use std::error::Error;
 use std::process::ExitCode;
 use std::{env, io};
 
-use clap::error::ErrorKind;
 use clap::{Args, Parser};
 
 use crate::carrier::Carrier;
@@ -37,8 +36,7 @@ pub trait Benchmark: Args {
 
 #[derive(Parser)]
 #[command(
-    after_help = "These flags print a comparison table. Without them, or with a filter or a \
-    flag of criterion's\nsuch as --save-baseline NAME, the benchmark runs under criterion."
+    after_help = "Without --compare, the benchmark runs under criterion and takes its flags."
 )]
 struct Arguments<B: Args> {
     /// Compare with kernel TCP and bare UDP in interleaved rounds
@@ -49,9 +47,6 @@ struct Arguments<B: Args> {
     /// Run one short round
     #[arg(long)]
     quick: bool,
-    /// Same as --quick, for `cargo test --benches`
-    #[arg(long)]
-    test: bool,
     /// Which CPUs the two processes run on
     #[arg(long, value_enum, default_value_t)]
     placement: Placement,
@@ -74,14 +69,11 @@ pub fn main<B: Benchmark>() -> ExitCode {
 
 fn run<B: Benchmark>() -> Result<(), Box<dyn Error>> {
     let mut carriers: Vec<Box<dyn Carrier>> = vec![Box::new(Kernel), Box::new(Aqueduct)];
-    let arguments = match Arguments::<B>::try_parse() {
-        Ok(arguments) if env::args_os().skip(1).ne(["--bench"]) => arguments,
-        Err(error) if error.kind() != ErrorKind::UnknownArgument => error.exit(),
-        _ => {
-            B::criterion(&start(carriers, Placement::Free)?);
-            return Ok(());
-        }
-    };
+    if !env::args_os().any(|it| it == "--compare" || it == "--peer") {
+        B::criterion(&start(carriers, Placement::Free)?);
+        return Ok(());
+    }
+    let arguments = Arguments::<B>::parse();
     carriers.extend(B::baseline());
     if let Some(name) = arguments.peer {
         let carrier = carriers.iter().find(|carrier| carrier.name() == name);
@@ -89,8 +81,7 @@ fn run<B: Benchmark>() -> Result<(), Box<dyn Error>> {
             .ok_or(format!("no transport is named {name:?}"))?
             .serve()?);
     }
-    let is_quick = arguments.quick || arguments.test || !arguments.bench;
-    let benchmark = if is_quick {
+    let benchmark = if arguments.quick {
         B::QUICK
     } else {
         arguments.benchmark
