@@ -61,8 +61,8 @@ impl KeyError {
     }
 }
 
-/// Reads a text file without its byte order mark. Invalid UTF-8 is replaced instead of rejected,
-/// because it may occur in a comment in the file.
+/// Reads a text file in UTF-8, or in the encoding that its byte order mark names. Invalid bytes are
+/// replaced instead of rejected, because they may occur in a comment.
 pub(crate) fn read_text(path: &Path) -> Result<Zeroizing<String>, KeyError> {
     // Preallocate enough for a private key, so that no reallocation leaves a copy of it in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(16 << 10));
@@ -70,13 +70,7 @@ pub(crate) fn read_text(path: &Path) -> Result<Zeroizing<String>, KeyError> {
     let read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
     if read.map_err(KeyError::io(path))? as u64 > FILE_BYTES_MAX {
         return Err(KeyError::invalid(path, None, "the file exceeds 16 MiB"));
-    } else if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err(KeyError::invalid(
-            path,
-            None,
-            "the file is UTF-16; save it as UTF-8",
-        ));
     }
-    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
-    Ok(Zeroizing::new(String::from_utf8_lossy(text).into_owned()))
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+    Ok(Zeroizing::new(text.into_owned()))
 }

@@ -87,7 +87,8 @@ impl KeyList {
 /// Reads a file of one or more public keys.
 ///
 /// Each entry is a `PUBLIC KEY` PEM block, its base64 on one line, or an `ssh-ed25519` line of
-/// OpenSSH. Blank lines, comments from `#` on, any line ending and a byte order mark are allowed.
+/// OpenSSH. Blank lines, comments from `#` on and any line ending are allowed. The file is UTF-8,
+/// or UTF-16 with a byte order mark.
 ///
 /// # Errors
 /// If the file cannot be read, has no key, or has a bad entry. The error gives a bad entry's line

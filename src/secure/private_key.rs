@@ -228,19 +228,22 @@ mod tests {
 
     /// The private key is from RFC 8410 s10.3, and the public key from s10.1.
     #[test]
-    fn openssl_key_loads_despite_bom_indentation_and_crlf() {
+    fn openssl_key_loads_despite_encoding_indentation_and_crlf() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let base64 = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
         let [begin, end] = ["BEGIN", "END"].map(|word| format!("-----{word} PRIVATE KEY-----"));
-        fs::write(
-            &file,
-            format!("\u{feff}  {begin}\r\n  {base64} \r\n\t{end}\r\n"),
-        )
-        .unwrap();
-        let public = PrivateKey::load(&file).unwrap().public_key().to_string();
-        assert_eq!(
-            public,
-            "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE="
-        );
+        let text = format!("\u{feff}  {begin}\r\n  {base64} \r\n\t{end}\r\n");
+        let utf_16 = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
+        for bytes in [
+            utf_16(u16::to_le_bytes),
+            utf_16(u16::to_be_bytes),
+            text.clone().into_bytes(),
+        ] {
+            fs::write(&file, bytes).unwrap();
+            assert_eq!(
+                PrivateKey::load(&file).unwrap().public_key().to_string(),
+                "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE="
+            );
+        }
     }
 }

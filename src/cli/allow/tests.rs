@@ -81,7 +81,6 @@ fn file_that_stays_unusable_loses_its_keys() {
     let mut list = load(&[&path, &write(&directory, "other", &[&keys[1]])]);
     for (content, why) in [
         (Some(&b""[..]), "the file is empty"),
-        (Some(b"\xff\xfe"), "the file is UTF-16"),
         (None, "the file is missing"),
     ] {
         let spoil = || match content {
@@ -102,6 +101,26 @@ fn file_that_stays_unusable_loses_its_keys() {
         write(&directory, "list", &[&keys[0]]);
         assert_eq!(settle(&mut list), ["2"]);
     }
+}
+
+#[test]
+fn unreadable_file_loses_its_keys_and_counts_as_damaged() {
+    let (directory, keys) = (TempDir::new().unwrap(), keys());
+    let path = write(&directory, "list", &[&keys[0]]);
+    let mut list = load(&[&path]);
+    // Even root cannot read a file that is too large.
+    fs::File::create(&path).unwrap().set_len(17 << 20).unwrap();
+    assert_eq!(poll(&mut list, 1), [""; 0]);
+    // Each attempt reads 16 MiB, so skip to the last one.
+    let file = &mut list.files[0];
+    file.unchanged_polls = ABSENT_POLLS - 2;
+    file.keys.insert(keys[0].clone(), ABSENT_POLLS - 1);
+    let reports = poll(&mut list, 1);
+    assert!(
+        reports[0].contains("exceeds 16 MiB; its keys are revoked"),
+        "{reports:?}"
+    );
+    assert!(list.files[0].is_damaged && list.files[0].keys.is_empty());
 }
 
 #[test]

@@ -116,7 +116,7 @@ fn writers_return_once_the_readers_are_known() {
     let [reader, old, new] = &keys;
     for (content, keeps_writers) in [
         (Some(format!("{reader}\noops").as_bytes()), false),
-        (Some(b"\xff\xfe"), false),
+        (Some(b"\xff\xfeM"), false),
         (Some(b""), true),
         (None, true),
     ] {
