@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aqueduct_proto::crypto::PeerKey;
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
+use pem_rfc7468::LineEnding;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -16,10 +15,8 @@ use rustls::sign::SigningKey;
 use zeroize::Zeroizing;
 
 use crate::file::{KeyError, read_text};
-use crate::key_list::{BEGIN, END};
+use crate::key_list::BEGIN;
 use crate::openssh::{self, ED25519_PREFIX};
-
-const PEM_LINE_BYTES: usize = 48;
 
 /// The key with which one side proves its identity. Its `Debug` output has only the public half.
 pub struct PrivateKey {
@@ -89,14 +86,14 @@ impl PrivateKey {
             PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
             _ => "PRIVATE KEY",
         };
-        let [begin, end] = ["BEGIN", "END"].map(|word| format!("-----{word} {label}-----"));
         let (path, mut public) = (path.as_ref(), path.as_ref().as_os_str().to_owned());
         public.push(".pub");
-        create(path, 0o600, &pem(&begin, self.der.secret_der(), &end))?;
+        create(path, 0o600, label, self.der.secret_der())?;
         create(
             &PathBuf::from(public),
             0o644,
-            &pem(BEGIN, self.public.der(), END),
+            "PUBLIC KEY",
+            self.public.der(),
         )
         .inspect_err(|_| _ = fs::remove_file(path))
     }
@@ -152,22 +149,14 @@ fn diagnose(text: &str) -> &'static str {
     }
 }
 
-fn pem(begin: &str, der: &[u8], end: &str) -> Zeroizing<String> {
-    let mut text = Zeroizing::new(String::with_capacity(2 * der.len() + 100));
-    text.extend([begin, "\n"]);
-    for line in der.chunks(PEM_LINE_BYTES) {
-        BASE64_STANDARD.encode_string(line, &mut text);
-        text.push('\n');
-    }
-    text.extend([end, "\n"]);
-    text
-}
-
+/// Writes a new PEM file.
 #[cfg_attr(
     not(unix),
     expect(unused_variables, reason = "only Unix has file modes")
 )]
-fn create(path: &Path, mode: u32, text: &str) -> Result<(), KeyError> {
+fn create(path: &Path, mode: u32, label: &str, der: &[u8]) -> Result<(), KeyError> {
+    let text = pem_rfc7468::encode_string(label, LineEnding::LF, der).map(Zeroizing::new);
+    let text = text.map_err(|error| KeyError::invalid(path, None, error))?;
     let mut options = File::options();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
