@@ -129,15 +129,8 @@ pub(crate) fn record_json(key: &[u8], record: Option<&Versioned>) -> Value {
     for (name, bytes) in [("key", key)].into_iter().chain(value) {
         match std::str::from_utf8(bytes) {
             Ok(text) => object[name] = text.into(),
-            Err(_) => object[format!("{name}_hex")] = hex(bytes).into(),
+            Err(_) => object[format!("{name}_hex")] = hex::encode(bytes).into(),
         }
     }
     object
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }

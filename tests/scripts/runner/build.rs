@@ -69,7 +69,9 @@ impl Peer {
     /// Encodes a packet from its script notation.
     pub(super) fn build(&mut self, packet: &Notation) -> Result<Vec<u8>, String> {
         if packet.kind == "raw" {
-            return parse_hex(&packet.argument);
+            let text = &packet.argument;
+            return hex::decode(text)
+                .map_err(|error| format!("{text} is not hexadecimal: {error}"));
         }
         if packet.kind == "zeros" {
             let len = packet
@@ -346,18 +348,6 @@ fn parse_ranges(list: &str) -> Result<Vec<(i64, i64)>, String> {
     list.split(',').map(range).collect()
 }
 
-fn parse_hex(text: &str) -> Result<Vec<u8>, String> {
-    let digits: Option<Vec<u8>> = text
-        .chars()
-        .map(|c| c.to_digit(16).and_then(|digit| u8::try_from(digit).ok()))
-        .collect();
-    let digits = digits.ok_or_else(|| format!("{text} is not hexadecimal"))?;
-    Ok(digits
-        .chunks(2)
-        .map(|pair| pair.iter().fold(0, |byte, digit| byte << 4 | digit))
-        .collect())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -366,12 +356,6 @@ mod tests {
     #[test]
     fn ack_ranges_are_parsed_lowest_first() {
         assert_eq!(parse_ranges("0-3,5"), Ok(vec![(0, 3), (5, 5)]));
-    }
-
-    #[test]
-    fn hex_strings_are_parsed_to_bytes() {
-        assert_eq!(parse_hex("00fF10"), Ok(vec![0, 255, 16]));
-        assert!(parse_hex("0g").is_err());
     }
 
     #[test]
