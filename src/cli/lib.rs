@@ -29,7 +29,6 @@ mod nohup;
 mod outage;
 mod pattern;
 mod perf;
-mod sha256;
 mod slow;
 mod ssh;
 mod stderr;
@@ -61,7 +60,6 @@ pub fn main() -> ExitCode {
     #[cfg(unix)]
     nohup::respect(nohup::Signal::SIGHUP);
     let _guard = aqueduct::ExitGuard::new();
-    sha256::install();
     let result = match command {
         Command::Keygen { files } => keys::generate(&files),
         Command::Ssh(options) => ssh::run(options),

@@ -11,7 +11,6 @@ pub mod interrupt;
 pub mod keys;
 pub mod logging;
 pub mod plot;
-pub mod sha256;
 pub mod transfer;
 pub mod transport;
 pub mod units;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, Read};
 
-use crate::sha256::Sha256;
+use sha2::{Digest as _, Sha256};
 
 /// A SHA-256 digest.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Hasher {
 
     /// Returns the digest of the input so far, without resetting the hasher.
     pub fn digest(&self) -> Digest {
-        Digest(self.0.clone().finish())
+        Digest(self.0.clone().finalize().into())
     }
 
     /// Reads exactly `length` bytes from `reader` and adds them to the hash.
