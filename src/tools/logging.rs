@@ -62,15 +62,24 @@ impl<S: Subscriber, W: Write + 'static> Layer<S> for Events<W> {
 /// Returns `text` with escapes in place of invalid UTF-8 and of characters that could control a
 /// terminal, start a new line or change the text direction.
 pub fn escaped(text: impl AsRef<[u8]>) -> String {
+    escape(text.as_ref(), is_unprintable)
+}
+
+/// Returns whether `char` is a control, a line or paragraph separator, or a bidirectional override
+/// or isolate.
+pub fn is_unprintable(char: char) -> bool {
+    char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes invalid UTF-8, and the characters that `is_special` selects.
+pub fn escape(bytes: &[u8], is_special: impl Fn(char) -> bool) -> String {
     let mut shown = String::new();
-    for chunk in text.as_ref().utf8_chunks() {
+    for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
-            if char.is_control()
-                || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-            {
-                shown.extend(char.escape_default());
-            } else {
-                shown.push(char);
+            match char {
+                _ if !is_special(char) => shown.push(char),
+                ' ' => shown.push_str("\\x20"),
+                _ => shown.extend(char.escape_default()),
             }
         }
         shown.extend(chunk.invalid().escape_ascii().map(char::from));

@@ -2,6 +2,8 @@
 //!
 //! A backslash always starts an escape, so different inputs give different lines.
 
+use crate::logging::{escape, is_unprintable};
+
 /// The longest value that an error message shows in full.
 const VALUE_BYTES_MAX: usize = 200;
 /// The longest error message that is shown in full. It is enough for a cause, advice and a few file
@@ -50,22 +52,5 @@ pub(crate) fn message(text: &str) -> String {
 }
 
 fn is_special(character: char) -> bool {
-    // Unicode's line and paragraph separators, and its bidirectional overrides and isolates.
-    character.is_control()
-        || matches!(character, '\\' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-fn escape(bytes: &[u8], is_special: impl Fn(char) -> bool) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                _ if !is_special(character) => text.push(character),
-                ' ' => text.push_str("\\x20"),
-                _ => text.extend(character.escape_default()),
-            }
-        }
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    text
+    character == '\\' || is_unprintable(character)
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::digest::Digest;
 use super::protocol::{Frame, FrameError, Problem};
 use crate::explain::{describe, describe_with_outage};
+use crate::logging::escaped;
 use crate::{interrupt, transport};
 
 /// How many files that exist already are named. The others are only counted.
@@ -96,10 +97,10 @@ pub enum Failure {
     #[error("{text}")]
     Refused { problem: Problem, text: String },
     /// The peer reported a failure in a `Failed` frame.
-    #[error("the peer reports: {text}")]
+    #[error("the peer reports: {}", escaped(.text))]
     AtPeer { problem: Problem, text: String },
     /// The receiver was still receiving the file from another sender after the last retry.
-    #[error("the peer reports: {text}, still after {timeout:?}; try again later")]
+    #[error("the peer reports: {}, still after {timeout:?}; try again later", escaped(.text))]
     StillBusy { text: String, timeout: Duration },
     /// The peer violated the transfer protocol.
     #[error("protocol violation by the peer: {0}")]

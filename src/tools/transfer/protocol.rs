@@ -488,7 +488,7 @@ impl Frame {
             12 => Frame::Rejected {
                 index: fields.number()?,
                 problem: Problem::from_code(u8::from_be_bytes(fields.take()?)),
-                text: printable(&fields.text()?),
+                text: fields.text()?,
             },
             13 => Frame::Cancel,
             14 => match usize::try_from(fields.number()?) {
@@ -505,7 +505,7 @@ impl Frame {
                 let [code] = fields.take()?;
                 Frame::Failed {
                     problem: Problem::from_code(code),
-                    text: printable(&fields.text()?),
+                    text: fields.text()?,
                 }
             }
         })
@@ -560,13 +560,6 @@ impl Fields<'_> {
             .map_err(|_| FrameError::Malformed("a text is not UTF-8"))?
             .to_owned())
     }
-}
-
-/// Replaces control characters with `?`, so that the peer's text cannot control a terminal.
-fn printable(text: &str) -> String {
-    text.chars()
-        .map(|char| if char.is_control() { '?' } else { char })
-        .collect()
 }
 
 /// Truncates `text` to at most `TEXT_MAX` bytes, at a character boundary.

@@ -1,3 +1,4 @@
+use super::super::failure::Failure;
 use super::*;
 
 fn every_frame() -> Vec<Frame> {
@@ -123,14 +124,16 @@ fn error_codes_round_trip() {
 }
 
 #[test]
-fn failure_text_is_truncated_and_sanitized() {
+fn failure_text_is_truncated_and_escaped() {
     let text = format!("\x1b[2J{}", "é".repeat(TEXT_MAX));
     let bytes = encoded(&Frame::Failed {
         problem: Problem::Other,
         text,
     });
-    let Frame::Failed { text, .. } = Frame::read(&mut &bytes[..]).unwrap() else {
-        panic!()
-    };
-    assert!(text.len() <= TEXT_MAX && text.starts_with("?[2Jé"));
+    let failure = Failure::unexpected(Frame::read(&mut &bytes[..]).unwrap());
+    let kept = "é".repeat((TEXT_MAX - 4) / 2);
+    assert_eq!(
+        failure.to_string(),
+        format!(r"the peer reports: \u{{1b}}[2J{kept}")
+    );
 }
