@@ -46,7 +46,6 @@ pub enum Server {
 }
 
 impl Server {
-    #[allow(dead_code, reason = "the examples do not use it")]
     pub fn announce(self, config: Config) -> Config {
         config.with_datagram_max(self as u16)
     }
@@ -83,7 +82,6 @@ pub fn configure(config: Config) {
 }
 
 /// Binds a listener, and prints a warning if other hosts can connect without a key.
-#[allow(dead_code, reason = "only the examples use it")]
 pub fn listen(address: SocketAddr) -> io::Result<Listener> {
     let config = CONFIG.get_or_init(Config::new);
     let listener = Listener::bind_with(address, config)?;

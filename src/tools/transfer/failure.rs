@@ -77,7 +77,6 @@ pub enum Failure {
     #[error("transfer aborted: {0}")]
     Revoked(&'static str),
     /// Binding the listener failed.
-    #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
     #[error("cannot listen on {address}: {source}")]
     Listen {
         address: SocketAddr,

@@ -63,7 +63,6 @@ impl Inbox {
     }
 
     /// Like [`Inbox::open`], but creates missing directories, and makes their names durable.
-    #[allow(dead_code, reason = "the `file_transfer` example does not use it")]
     pub fn create(path: PathBuf, overwrite: bool) -> Result<Arc<Inbox>, Failure> {
         let create = || {
             let path = std::path::absolute(&path)?;

@@ -25,7 +25,6 @@ pub struct Terminal {
 
 impl Terminal {
     /// Creates a terminal that prints only errors, for use when the other side reports progress.
-    #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
     pub fn quiet() -> Terminal {
         Terminal {
             quiet: true,
@@ -100,7 +99,6 @@ pub struct Arrival {
     pub elapsed: Duration,
 }
 
-#[allow(dead_code, reason = "only the `file_transfer` example uses it")]
 impl Arrival {
     /// Returns the path, escaped for printing.
     pub fn name(&self) -> String {

@@ -102,7 +102,6 @@ impl Sources {
     /// # Errors
     ///
     /// Returns `SourceName` if two paths have the same name.
-    #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
     pub fn files(paths: &[PathBuf], resume: bool) -> Result<Self, Failure> {
         let roots = paths.iter().map(|it| root(Type::File, it, it.file_name()));
         let options = Options {
