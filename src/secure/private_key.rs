@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aqueduct_proto::crypto::PeerKey;
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
+use pem_rfc7468::LineEnding;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -16,10 +15,8 @@ use rustls::sign::SigningKey;
 use zeroize::Zeroizing;
 
 use crate::file::{KeyError, read_text};
-use crate::key_list::{BEGIN, END};
+use crate::key_list::BEGIN;
 use crate::openssh::{self, ED25519_PREFIX};
-
-const PEM_LINE_BYTES: usize = 48;
 
 /// The key with which one side proves its identity. Its `Debug` output has only the public half.
 pub struct PrivateKey {
@@ -89,14 +86,14 @@ impl PrivateKey {
             PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
             _ => "PRIVATE KEY",
         };
-        let [begin, end] = ["BEGIN", "END"].map(|word| format!("-----{word} {label}-----"));
         let (path, mut public) = (path.as_ref(), path.as_ref().as_os_str().to_owned());
         public.push(".pub");
-        create(path, 0o600, &pem(&begin, self.der.secret_der(), &end))?;
+        create(path, 0o600, label, self.der.secret_der())?;
         create(
             &PathBuf::from(public),
             0o644,
-            &pem(BEGIN, self.public.der(), END),
+            "PUBLIC KEY",
+            self.public.der(),
         )
         .inspect_err(|_| _ = fs::remove_file(path))
     }
@@ -152,22 +149,14 @@ fn diagnose(text: &str) -> &'static str {
     }
 }
 
-fn pem(begin: &str, der: &[u8], end: &str) -> Zeroizing<String> {
-    let mut text = Zeroizing::new(String::with_capacity(2 * der.len() + 100));
-    text.extend([begin, "\n"]);
-    for line in der.chunks(PEM_LINE_BYTES) {
-        BASE64_STANDARD.encode_string(line, &mut text);
-        text.push('\n');
-    }
-    text.extend([end, "\n"]);
-    text
-}
-
+/// Writes a new PEM file.
 #[cfg_attr(
     not(unix),
     expect(unused_variables, reason = "only Unix has file modes")
 )]
-fn create(path: &Path, mode: u32, text: &str) -> Result<(), KeyError> {
+fn create(path: &Path, mode: u32, label: &str, der: &[u8]) -> Result<(), KeyError> {
+    let text = pem_rfc7468::encode_string(label, LineEnding::LF, der).map(Zeroizing::new);
+    let text = text.map_err(|error| KeyError::invalid(path, None, error))?;
     let mut options = File::options();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
@@ -228,19 +217,22 @@ mod tests {
 
     /// The private key is from RFC 8410 s10.3, and the public key from s10.1.
     #[test]
-    fn openssl_key_loads_despite_bom_indentation_and_crlf() {
+    fn openssl_key_loads_despite_encoding_indentation_and_crlf() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let base64 = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
         let [begin, end] = ["BEGIN", "END"].map(|word| format!("-----{word} PRIVATE KEY-----"));
-        fs::write(
-            &file,
-            format!("\u{feff}  {begin}\r\n  {base64} \r\n\t{end}\r\n"),
-        )
-        .unwrap();
-        let public = PrivateKey::load(&file).unwrap().public_key().to_string();
-        assert_eq!(
-            public,
-            "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE="
-        );
+        let text = format!("\u{feff}  {begin}\r\n  {base64} \r\n\t{end}\r\n");
+        let utf_16 = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
+        for bytes in [
+            utf_16(u16::to_le_bytes),
+            utf_16(u16::to_be_bytes),
+            text.clone().into_bytes(),
+        ] {
+            fs::write(&file, bytes).unwrap();
+            assert_eq!(
+                PrivateKey::load(&file).unwrap().public_key().to_string(),
+                "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE="
+            );
+        }
     }
 }

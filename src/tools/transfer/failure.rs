@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::digest::Digest;
 use super::protocol::{Frame, FrameError, Problem};
 use crate::explain::{describe, describe_with_outage};
+use crate::logging::escaped;
 use crate::{interrupt, transport};
 
 /// How many files that exist already are named. The others are only counted.
@@ -48,9 +49,9 @@ pub enum Failure {
         existing: u64,
         cause: Box<Failure>,
     },
-    /// The receiver does not support version 2 of the protocol.
-    #[error("the receiver is too old for {0}; upgrade it")]
-    OldReceiver(&'static str),
+    /// The peer, whose role is given, has only version 1 of the protocol.
+    #[error("the {0} is too old; upgrade it")]
+    TooOld(&'static str),
     /// A directory or link could not be created, or a mode or time could not be set.
     #[error("cannot create or update {}: {source}", .path.display())]
     Update { path: PathBuf, source: io::Error },
@@ -76,7 +77,6 @@ pub enum Failure {
     #[error("transfer aborted: {0}")]
     Revoked(&'static str),
     /// Binding the listener failed.
-    #[allow(dead_code, reason = "only the `file_transfer` example uses it")]
     #[error("cannot listen on {address}: {source}")]
     Listen {
         address: SocketAddr,
@@ -96,10 +96,10 @@ pub enum Failure {
     #[error("{text}")]
     Refused { problem: Problem, text: String },
     /// The peer reported a failure in a `Failed` frame.
-    #[error("the peer reports: {text}")]
+    #[error("the peer reports: {}", escaped(.text))]
     AtPeer { problem: Problem, text: String },
     /// The receiver was still receiving the file from another sender after the last retry.
-    #[error("the peer reports: {text}, still after {timeout:?}; try again later")]
+    #[error("the peer reports: {}, still after {timeout:?}; try again later", escaped(.text))]
     StillBusy { text: String, timeout: Duration },
     /// The peer violated the transfer protocol.
     #[error("protocol violation by the peer: {0}")]
@@ -144,7 +144,7 @@ impl Failure {
                 _ => 10,
             },
             Failure::StillBusy { .. } => 10,
-            Failure::Protocol(_) | Failure::OldReceiver(_) | Failure::OtherServer(_) => 11,
+            Failure::Protocol(_) | Failure::TooOld(_) | Failure::OtherServer(_) => 11,
             Failure::Interrupted => interrupt::EXIT_CODE,
         }
     }
@@ -191,7 +191,7 @@ impl Failure {
             }
             Failure::DiskFull { .. } => Problem::DiskFull,
             Failure::DigestMismatch { .. } => Problem::DigestMismatch,
-            Failure::Protocol(_) => Problem::Protocol,
+            Failure::Protocol(_) | Failure::TooOld(_) => Problem::Protocol,
             _ => Problem::Other,
         }
     }

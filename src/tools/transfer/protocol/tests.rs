@@ -1,17 +1,9 @@
+use super::super::failure::Failure;
 use super::*;
 
 fn every_frame() -> Vec<Frame> {
     let digest = Digest([7; 32]);
     vec![
-        Frame::Offer {
-            size: u64::MAX,
-            resume: true,
-            attributes: Attributes {
-                is_private: true,
-                ..Attributes::default()
-            },
-            name: "größe.txt".into(),
-        },
         Frame::Directory { path: "a/b".into() },
         Frame::Part {
             length: 1 << 40,
@@ -20,7 +12,6 @@ fn every_frame() -> Vec<Frame> {
         Frame::Start { offset: 5 },
         Frame::Data { length: DATA_MAX },
         Frame::End { digest },
-        Frame::Verified { digest },
         Frame::Failed {
             problem: Problem::DiskFull,
             text: "no space left".into(),
@@ -125,12 +116,6 @@ fn empty_data_frame_is_rejected() {
 }
 
 #[test]
-fn legacy_names_are_utf_8_of_at_most_250_bytes() {
-    assert!(is_legacy_name(&[b'n'; 250]));
-    assert!(!is_legacy_name(&[b'n'; 251]) && !is_legacy_name(b"\xff"));
-}
-
-#[test]
 fn error_codes_round_trip() {
     for problem in Problem::ALL {
         assert_eq!(Problem::from_code(problem.code()), problem);
@@ -139,14 +124,16 @@ fn error_codes_round_trip() {
 }
 
 #[test]
-fn failure_text_is_truncated_and_sanitized() {
+fn failure_text_is_truncated_and_escaped() {
     let text = format!("\x1b[2J{}", "é".repeat(TEXT_MAX));
     let bytes = encoded(&Frame::Failed {
         problem: Problem::Other,
         text,
     });
-    let Frame::Failed { text, .. } = Frame::read(&mut &bytes[..]).unwrap() else {
-        panic!()
-    };
-    assert!(text.len() <= TEXT_MAX && text.starts_with("?[2Jé"));
+    let failure = Failure::unexpected(Frame::read(&mut &bytes[..]).unwrap());
+    let kept = "é".repeat((TEXT_MAX - 4) / 2);
+    assert_eq!(
+        failure.to_string(),
+        format!(r"the peer reports: \u{{1b}}[2J{kept}")
+    );
 }
