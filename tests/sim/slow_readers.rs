@@ -61,7 +61,7 @@ impl Server {
         let host = sim.add_host_with("server", EndpointConfig::new().with_memory(budget));
         let next = Rc::new(Cell::new(None::<BoxedApp>));
         let accepted = next.clone();
-        sim.listen(host, config.clone(), move || accepted.take().unwrap());
+        sim.listen(host, config.clone(), move || accepted.take().expect("one at a time"));
         Server {
             sim,
             host,
@@ -90,7 +90,7 @@ impl Server {
         sim.link(client, self.host, path());
         let key = sim.connect(client, self.host, self.config.clone(), at_client);
         assert!(sim.run_until(secs(20), |sim| sim.peer(key).is_some()));
-        let mut ends = [key, sim.peer(key).unwrap()];
+        let mut ends = [key, sim.peer(key).expect("accepted")];
         ends.rotate_left(turns);
         ends
     }

@@ -30,6 +30,9 @@ const LEAD_PARTS: usize = 16;
 /// A connection counts for the size of a share if it holds more than this. Smaller ones, such as idle
 /// ones, have nothing to give up.
 const HOLDER_MIN: usize = 2 * STEP;
+/// The shares add up to this multiple of the memory that is left, because a reader that keeps up holds
+/// little of its window. When pressure begins, that is 3/4 of what the connections hold.
+const SHARE_FACTOR: usize = 3;
 /// The room within its share that a connection needs for buffers that it can do without.
 const OPTIONAL_BYTES: usize = 128 << 10;
 
@@ -80,23 +83,25 @@ impl Budget {
 
     /// Returns the most that one connection's window or send buffer should take.
     ///
-    /// The shares add up to half of the budget, because those who hold more free it only as their
-    /// data is read. One is left for a new connection.
+    /// Those who hold more free it only as their data is read. A share therefore shrinks with what is
+    /// left before evictions begin, so that further readers that stop do not cause any.
     #[inline]
     pub(crate) fn share(&self) -> usize {
         if !self.is_tight() {
-            usize::MAX
-        } else if self.is_exhausted() {
-            0
-        } else {
-            self.limit / 2 / (self.holders.load(Ordering::Relaxed) + 1)
+            return usize::MAX;
         }
+        let left = self.exhausted_at().saturating_sub(self.held());
+        left * SHARE_FACTOR / (self.holders.load(Ordering::Relaxed) + 1)
     }
 
     /// Returns whether 15/16 of the budget is in use. New connections are then ignored, and the
     /// longest-stalled ones are evicted.
     pub fn is_exhausted(&self) -> bool {
-        self.held() >= self.limit - self.limit / 16
+        self.held() >= self.exhausted_at()
+    }
+
+    fn exhausted_at(&self) -> usize {
+        self.limit - self.limit / 16
     }
 
     /// Returns whether at least 1/8 of the budget is free, so that eviction can stop.
@@ -358,20 +363,20 @@ mod tests {
     }
 
     #[test]
-    fn share_divides_half_of_the_budget_among_its_holders() {
+    fn share_divides_what_is_left_among_the_holders() {
         let budget = Arc::new(Budget::new(1_024 * STEP));
         let mut accounts = [(); 10].map(|()| Account::with(Arc::clone(&budget)));
         assert!(accounts.iter_mut().all(|it| it.admits(HOLDER_MIN)));
         assert!(accounts[..2].iter_mut().all(|it| it.admits(260 * STEP)));
         assert_eq!(budget.share(), usize::MAX);
         accounts[2].settle(260 * STEP);
-        assert_eq!(budget.share(), 128 * STEP);
+        assert_eq!(budget.share(), 166 * STEP * 3 / 4);
         assert!(accounts[9].has_spare_share() && !accounts[0].has_spare_share());
         accounts[2].settle(440 * STEP);
         assert_eq!(budget.share(), 0);
         accounts[1].trim(0);
         accounts[2].settle(520 * STEP);
-        assert_eq!(budget.share(), 512 * STEP / 3);
+        assert_eq!(budget.share(), 166 * STEP);
         drop(accounts);
         assert_eq!(budget.holders.load(Ordering::Relaxed), 0);
     }

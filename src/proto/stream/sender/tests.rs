@@ -215,7 +215,7 @@ fn capacity_follows_the_first_rule_that_applies() {
         ..far
     };
     let share = kib_after(&|it| tune_for_peer(it, false, farther));
-    assert_eq!(share, 8_192 / 3);
+    assert_eq!(share, 1_024, "what is left, since there are two holders");
     others.trim(BUDGET);
     assert_eq!(kib_after(&|it| it.tune(&account, far)), 64);
     assert_eq!(kib_after(&|it| _ = it.on_stalemate(&account, far)), 64);
