@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aqueduct::msg::{CALLS_MAX, Event, Ext, FRAME_BYTES_MIN, Hello, Role, Session, Status};
+use aqueduct::msg::{
+    CALLS_MAX, Codec, Event, Ext, FRAME_BYTES_MIN, Hello, Postcard, Role, Session, Status,
+};
 use aqueduct::time::Time;
 use aqueduct_rpc::internal::{EXT_BYTES_MAX, Frame, HEAD_BYTES, Kind, Parser};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
@@ -84,12 +86,26 @@ fuzz_target!(|input: Input| {
     for op in &input.ops {
         side.act(op);
         side.check();
+        if let Op::Bytes(body) = op
+            && let Ok(tree) = Postcard.decode::<Tree>(body)
+        {
+            let encoded = Postcard.encode_checked(&tree);
+            assert!(encoded.is_ok(), "both directions count the same levels");
+        }
     }
     side.session.handle_lost("the end");
     side.check();
     assert!(side.running.is_empty(), "every call must finish");
     assert!(side.session.is_closed() && side.session.calls() == 0);
 });
+
+/// A recursive body of a call.
+#[derive(serde::Serialize, serde::Deserialize)]
+enum Tree {
+    Leaf,
+    Not(Box<Tree>),
+    All(Vec<Option<(u8, Tree)>>),
+}
 
 /// The session under test, and the state that an application would track for it.
 struct Side {
