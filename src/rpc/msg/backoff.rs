@@ -8,7 +8,7 @@ pub struct Backoff {
     min: Duration,
     max: Duration,
     failures: u32,
-    rng_state: u64,
+    rng: fastrand::Rng,
 }
 
 impl Backoff {
@@ -18,7 +18,7 @@ impl Backoff {
             min,
             max: max.max(min),
             failures: 0,
-            rng_state: seed,
+            rng: fastrand::Rng::with_seed(seed),
         }
     }
 
@@ -26,23 +26,13 @@ impl Backoff {
     pub fn next_delay(&mut self) -> Duration {
         let doubled = self.min.saturating_mul(1 << self.failures.min(20));
         self.failures = self.failures.saturating_add(1);
-        let thousandths = 800 + self.next_number() % 401;
-        let factor = u32::try_from(thousandths).expect("at most 1,200");
-        doubled.min(self.max).saturating_mul(factor) / 1_000
+        let thousandths = self.rng.u32(800..=1_200);
+        doubled.min(self.max).saturating_mul(thousandths) / 1_000
     }
 
     /// Returns to the shortest delay after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
-    }
-
-    /// Returns the next pseudorandom number (SplitMix64).
-    fn next_number(&mut self) -> u64 {
-        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.rng_state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
     }
 }
 
