@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aqueduct_rpc::msg::Backoff;
+use aqueduct_rpc::internal::Backoff;
 use openraft::error::Fatal;
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{Raft, RaftTypeConfig, ServerState};

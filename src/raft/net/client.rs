@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
-use aqueduct_rpc::msg;
 use openraft::error::{
     Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, ReplicationClosed,
     SnapshotMismatch, StreamingError, Timeout, Unreachable,
@@ -419,7 +418,7 @@ where
     }
 
     fn backoff(&self) -> Backoff {
-        let mut delays = msg::Backoff::new(
+        let mut delays = aqueduct_rpc::internal::Backoff::new(
             BACKOFF_MIN,
             self.shared.settings.backoff_max,
             self.peer.seed,

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use aqueduct_net::tokio::Endpoint;
 use aqueduct_proto::time::Time;
+use aqueduct_rpc::internal::Backoff;
 use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::tokio::RpcClient;
-use aqueduct_rpc::msg::{Backoff, ClientConfig, Health, Hello};
+use aqueduct_rpc::msg::{ClientConfig, Health, Hello};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
