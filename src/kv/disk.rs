@@ -88,7 +88,7 @@ pub enum StoreError {
         /// The stored limits.
         found: Box<Limits>,
     },
-    /// An I/O error.
+    /// An I/O error, or data that only another build can open, which has the kind `Unsupported`.
     #[error(transparent)]
     Io(#[from] io::Error),
     /// A database error.

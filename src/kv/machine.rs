@@ -14,6 +14,7 @@ use std::time::Duration;
 use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
 use aqueduct_raft::DiskFailure;
+use aqueduct_raft::internal::check_applied;
 use aqueduct_raft::internal::{BasicTypes, SnapshotDir};
 use bytes::Bytes;
 use openraft::storage::{RaftStateMachine, Snapshot};
@@ -349,6 +350,7 @@ impl Engine {
         if bytes.is_empty() {
             return Ok(Engine::default());
         }
+        check_applied(bytes)?;
         postcard::from_bytes(bytes).map_err(|error| StoreError::Damaged {
             what: format!("position and membership: {error}"),
         })

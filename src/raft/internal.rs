@@ -4,6 +4,7 @@ use openraft::RaftTypeConfig;
 
 use crate::RedbLog;
 pub use crate::durable::retry_while_busy;
+pub use crate::leader_mode::check_applied;
 pub use crate::local::{BasicTypes, Leadership, LocalNode, Members, Term, Unserved};
 pub use crate::node::{recode_snapshot, start_on};
 pub use crate::private::{make_private, private_file};

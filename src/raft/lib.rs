@@ -33,6 +33,7 @@ mod identity;
 pub mod internal;
 mod keys;
 mod latency;
+mod leader_mode;
 mod ledger;
 mod local;
 mod log;

@@ -21,6 +21,7 @@ mod replicated;
 mod slow;
 mod snapshots;
 mod store;
+mod stored;
 mod tcp;
 
 use std::io::Cursor;

@@ -63,6 +63,8 @@ impl KvStore {
         let mut state = disk.state(owner, &limits)?;
         let files = Arc::new(SnapshotDir::open(directory, disk.failure.clone())?);
         if let Some(newer) = newer_snapshot(&files, &state)? {
+            // Keep the state file as it is if this build cannot use the snapshot.
+            Engine::read(newer.engine())?;
             disk.replace(&newer)?;
             state = newer;
         }

@@ -69,7 +69,7 @@ pub enum OpenError {
     /// The file is already open.
     #[error("the log is open already")]
     InUse,
-    /// An I/O error.
+    /// An I/O error, or a log that only another build can open, which has the kind `Unsupported`.
     #[error(transparent)]
     Io(#[from] io::Error),
 }

@@ -20,6 +20,7 @@ use super::tail::Tail;
 use crate::PeerIdentity;
 use crate::durable::{begin_database, is_damage};
 use crate::history::LogPosition;
+use crate::leader_mode::{self, SeveralId, SingleId};
 use crate::ledger::Ledger;
 
 const FORMAT_VERSION: u16 = 1;
@@ -175,6 +176,7 @@ pub(super) fn read<C: RaftTypeConfig>(
         write_identity(db, identity)?;
     }
     check_identity(db, identity)?;
+    check_leader_mode::<C::NodeId>(db)?;
     let purged = record::<LogId<C::NodeId>>(db, PURGED)?;
     let Scan { last, tail, sizes } = Scan::<C>::new(purged.clone()).run(db)?;
     let mut contents = Contents {
@@ -251,6 +253,37 @@ fn check_identity(db: &Database, identity: &PeerIdentity) -> Result<(), OpenErro
         return Err(OpenError::WrongNode { got, want });
     }
     Ok(())
+}
+
+/// Refuses a log whose log IDs and vote this build would misread.
+fn check_leader_mode<N: DeserializeOwned>(db: &Database) -> Result<(), OpenError> {
+    let (single, several) = if let Some(id) = disk::meta(db, PURGED).map_err(failed)? {
+        (
+            unseal::<SingleId>(&id).is_ok(),
+            unseal::<SeveralId<N>>(&id).is_ok(),
+        )
+    } else if let Some(vote) = disk::meta(db, VOTE).map_err(failed)? {
+        // Only the vote of term 0 is for no node.
+        let single = unseal::<(u64, Option<N>, bool)>(&vote);
+        (
+            single.is_ok_and(|(term, node, _)| node.is_some() || term == 0),
+            unseal::<(u64, N, bool)>(&vote).is_ok(),
+        )
+    } else if let Some((_, entry)) = disk::entries(db, 0..1, 0).map_err(failed)?.pop()
+        && unseal::<()>(&entry) != Err(UnsealError::Checksum)
+    {
+        // A node that creates a cluster stores this entry before its first vote.
+        const MEMBERSHIP: u8 = 2;
+        let entry = &entry[CHECKSUM_BYTES..];
+        let several = postcard::from_bytes::<(SeveralId<N>, u8)>(entry);
+        (
+            entry.starts_with(&[0, 0, MEMBERSHIP]),
+            matches!(several, Ok(((0, _, 0), MEMBERSHIP))),
+        )
+    } else {
+        return Ok(());
+    };
+    Ok(leader_mode::check(single, several)?)
 }
 
 pub(super) fn record<T: DeserializeOwned>(

@@ -7,6 +7,7 @@
 use std::io::{self, Write};
 
 use super::state::{Applied, MachineType, State};
+use crate::leader_mode::check_applied;
 use crate::machine::StateMachine;
 
 const MAGIC: [u8; 4] = *b"AQRS";
@@ -56,8 +57,9 @@ impl Format {
             }
             _ => return Err(invalid("it is not a snapshot")),
         };
-        let ((cluster, applied), body) =
-            postcard::take_from_bytes::<(u128, Applied)>(head).map_err(invalid)?;
+        let (cluster, head) = postcard::take_from_bytes::<u128>(head).map_err(invalid)?;
+        check_applied(head)?;
+        let (applied, body) = postcard::take_from_bytes::<Applied>(head).map_err(invalid)?;
         if cluster != self.cluster {
             Err(invalid("it belongs to another cluster or state machine"))
         } else if applied.index() > INDEX_MAX {

@@ -3,7 +3,6 @@
 //!
 //! Replica 1 has all writes in its log, and replica 2 has the first half in its snapshot. Each
 //! command is the only one of its session.
-#![cfg(feature = "single-term-leader")]
 
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use aqueduct_kv::{Cmd, KvClient, KvNode};
 use aqueduct_raft::PeerIdentity;
 use aqueduct_testkit::cases;
 
-use self::archive::{Archive, CLUSTER, RELEASES, records_of};
+use self::archive::{Archive, CLUSTER, OTHER_BUILDS, RELEASES, records_of};
 use crate::chain::cluster::{endpoint, run};
 
 const NAME: &str = "default";
@@ -38,6 +37,32 @@ fn chain_from_previous_release_restarts_from_its_tail() {
     for release in cases(RELEASES) {
         run(restart(release, [2, 1]));
     }
+}
+
+/// A replica's files do not depend on openraft's features, unlike those of its control plane.
+#[test]
+fn replicas_of_another_build_open_with_all_data() {
+    run(async {
+        let archive = Archive::unpack(OTHER_BUILDS.last().unwrap(), "chain");
+        let store = Store::from(archive.records("records.json"));
+        for id in [1, 2] {
+            let (socket, data) = (endpoint().await, archive.path(format!("control{id}")));
+            let address = socket.local_addr().unwrap().to_string();
+            let control = KvNode::start(socket, aqueduct_kv::NodeConfig::new(CLUSTER, 1, data));
+            let control = control.await.unwrap();
+            control
+                .initialize([(1, address.clone())].into())
+                .await
+                .unwrap();
+            let mut config = NodeConfig::new(CLUSTER, vec![address], NAME, id, archive.path(id));
+            (config.recover, config.lease) = (true, TIMEOUT);
+            let node = ChainNode::<Store>::start(endpoint().await, config)
+                .await
+                .unwrap();
+            node.serving().await.unwrap();
+            assert_eq!(node.inspect(Store::clone), store);
+        }
+    });
 }
 
 async fn restart(release: &str, order: [u64; 2]) {

@@ -3,10 +3,8 @@
 //! `fixtures/0fa8c88` was written by that release with `single-term-leader`, and the process ended
 //! without closing it. The snapshot ends at revision 39, and the log at 53.
 //!
-//! `fixtures/create.sh` describes the archives of the later releases.
+//! The scripts in `fixtures` describe the archives of the later releases.
 
-#[cfg(feature = "single-term-leader")]
-#[cfg(feature = "single-term-leader")]
 mod archived;
 
 use std::path::Path;

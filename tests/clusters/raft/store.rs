@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use aqueduct_clusters::archive::assert_names_other_build;
 use aqueduct_raft::{LogConfig, OpenError, PeerIdentity, RedbLog};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::{blank_ent, log_id};
@@ -267,4 +268,34 @@ fn large_purge_is_incremental_and_survives_reopening() {
         let found = open(&path).unwrap().try_get_log_entries(..).await;
         assert_entries(&found.unwrap(), 4_990, 5_005);
     });
+}
+
+/// The archives cover the logs that have been purged, and those with a vote for node 1.
+#[test]
+fn new_stored_log_of_another_build_is_refused() {
+    let is_single = cfg!(feature = "single-term-leader");
+    let seal = |body: &[u8]| [&crc32c::crc32c(body).to_be_bytes(), body].concat();
+    // Without the check, a vote for node 0 would be read as a vote for no node.
+    let (vote, id): (&[u8], &[u8]) = match is_single {
+        true => (&[5, 0, 0], &[0, 0, 0]),
+        false => (&[5, 1, 0, 0], &[0, 0]),
+    };
+    let membership = [id, &[2, 1, 1, 1, 1, 1, 0]].concat();
+    for has_vote in [true, false] {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log.redb");
+        drop(open(&path).unwrap());
+        let db = redb::Database::open(&path).unwrap();
+        let write = db.begin_write().unwrap();
+        if has_vote {
+            let meta = write.open_table(redb::TableDefinition::<&str, &[u8]>::new("meta"));
+            meta.unwrap().insert("vote", &*seal(vote)).unwrap();
+        } else {
+            let log = write.open_table(redb::TableDefinition::<u64, &[u8]>::new("log"));
+            log.unwrap().insert(0, &*seal(&membership)).unwrap();
+        }
+        write.commit().unwrap();
+        drop(db);
+        assert_names_other_build(&open(&path).unwrap_err().to_string());
+    }
 }

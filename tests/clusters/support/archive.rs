@@ -1,19 +1,34 @@
-//! The archives that `fixtures/create.sh` creates. Each holds data written by a release, and
-//! JSON files with what that release printed about the data.
+//! The archives that the scripts in `kv/fixtures` create. Each holds data written by a release, and
+//! most hold JSON files with what that release printed about the data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use aqueduct_kv::{StateMachine, Versioned};
 use bytes::Bytes;
+use redb::{ReadableDatabase, ReadableTable};
 use serde_json::Value;
 use tempfile::TempDir;
 
 /// The cluster ID that the `aqueduct` command uses.
 pub const CLUSTER: u128 = 0x6b76_6578;
 
-pub const RELEASES: [&str; 5] = ["caf9491", "09db6343", "05ccb487", "fe9ba310", "38c18224"];
+/// The releases, oldest first, as built with openraft's `single-term-leader`.
+const SINGLE_LEADER: &[&str] = &[
+    "caf9491", "09db6343", "05ccb487", "fe9ba310", "38c18224", "929e5b1c",
+];
+/// The releases as built without it.
+const SEVERAL_LEADERS: &[&str] = &["929e5b1c-several-leaders"];
+
+const BUILDS: [&[&str]; 2] = match cfg!(feature = "single-term-leader") {
+    true => [SINGLE_LEADER, SEVERAL_LEADERS],
+    false => [SEVERAL_LEADERS, SINGLE_LEADER],
+};
+/// The releases that were built like this program.
+pub const RELEASES: &[&str] = BUILDS[0];
+/// The releases that encode log IDs differently.
+pub const OTHER_BUILDS: &[&str] = BUILDS[1];
 
 pub type Records = BTreeMap<Bytes, Versioned>;
 
@@ -53,6 +68,50 @@ impl Archive {
         let objects = self.objects(name);
         Records::from_iter(objects.iter().map(|it| (bytes(it, "key"), record(it))))
     }
+
+    /// Checks that an attempt to use the directory of node 1 names the cause and changes nothing.
+    pub async fn assert_refused_as_other_build(&self, attempt: impl Future<Output = String>) {
+        let before = content(&self.path(1));
+        assert_names_other_build(&attempt.await);
+        assert!(content(&self.path(1)) == before, "the data has changed");
+    }
+}
+
+pub fn assert_names_other_build(error: &str) {
+    let cause = match cfg!(feature = "single-term-leader") {
+        true => "written by a build without openraft's feature `single-term-leader`",
+        false => "written by a build with openraft's feature `single-term-leader`",
+    };
+    assert!(error.contains(cause), "{error}");
+    assert!(
+        !error.contains("corrupt") && !error.contains("damaged"),
+        "{error}"
+    );
+}
+
+/// Lists all that is stored below `path`. Opening a database changes its bytes, so this lists its
+/// metadata and entries instead.
+fn content(path: &Path) -> Vec<(String, Vec<u8>)> {
+    if let Ok(files) = path.read_dir() {
+        let files = BTreeSet::from_iter(files.map(|it| it.unwrap().path()));
+        return files.iter().flat_map(|it| content(it)).collect();
+    } else if path.extension().is_none_or(|it| it != "redb") {
+        return vec![(path.display().to_string(), std::fs::read(path).unwrap())];
+    }
+    // The test itself must not repair the file.
+    let copy = tempfile::NamedTempFile::new().unwrap();
+    std::fs::copy(path, &copy).unwrap();
+    let db = redb::Database::open(&copy).unwrap();
+    [rows::<&str>(&db, "meta"), rows::<u64>(&db, "log")].concat()
+}
+
+fn rows<K: redb::Key + 'static>(db: &redb::Database, name: &str) -> Vec<(String, Vec<u8>)> {
+    let table = redb::TableDefinition::<K, &[u8]>::new(name);
+    let Ok(table) = db.begin_read().unwrap().open_table(table) else {
+        return Vec::new();
+    };
+    let rows = table.iter().unwrap().map(Result::unwrap);
+    Vec::from_iter(rows.map(|(key, it)| (format!("{:?}", key.value()), it.value().to_vec())))
 }
 
 pub fn records_of(state: &StateMachine) -> Records {

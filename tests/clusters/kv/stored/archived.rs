@@ -6,18 +6,21 @@ use std::fs::{self, File};
 
 use aqueduct::tokio::Endpoint;
 use aqueduct_kv::{
-    ClientConfig, KvClient, KvNode, Limits, NodeConfig, NodeError, StateMachine, read_backup,
-    restore,
+    ClientConfig, KvClient, KvNode, Limits, NodeConfig, NodeError, RecoverOptions, StateMachine,
+    read_backup, recover_with, restore,
 };
 use aqueduct_raft::{OpenError, RefusalCause};
 
-use super::archive::{Archive, CLUSTER, RELEASES, records_of};
+use super::archive::{Archive, CLUSTER, OTHER_BUILDS, RELEASES, records_of};
 use crate::kv::cluster::{STEP_TIMEOUT, run};
 
-fn for_each_release<F: Future<Output = ()> + Send + 'static>(name: &str, test: fn(Archive) -> F) {
+fn for_each<F>(releases: &[&str], name: &str, test: fn(Archive) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
     // Each mostly waits for elections, so they run at once. A panic names its thread.
     std::thread::scope(|scope| {
-        for release in RELEASES {
+        for &release in releases {
             let thread = std::thread::Builder::new().name(release.into());
             let test = move || run(test(Archive::unpack(release, name)));
             thread.spawn_scoped(scope, test).unwrap();
@@ -72,7 +75,7 @@ fn assert_whole(state: &StateMachine, archive: &Archive) {
 
 #[test]
 fn released_store_opens_with_all_data() {
-    for_each_release("store", |archive| async move {
+    for_each(RELEASES, "store", |archive| async move {
         // The log plus either the state file or the snapshot is enough to start.
         fs::remove_file(archive.path("2/state/state.redb")).unwrap();
         fs::remove_file(archive.path("3/state/current.snap")).unwrap();
@@ -103,7 +106,7 @@ fn released_store_opens_with_all_data() {
 
 #[test]
 fn node_with_wiped_directory_is_refused_after_upgrade() {
-    for_each_release("store", |archive| async move {
+    for_each(RELEASES, "store", |archive| async move {
         fs::remove_dir_all(archive.path(3)).unwrap();
         fs::create_dir(archive.path(3)).unwrap();
         match start(&archive).await.0[2].stopped().await {
@@ -115,7 +118,7 @@ fn node_with_wiped_directory_is_refused_after_upgrade() {
 
 #[test]
 fn upgraded_node_refuses_older_copy_of_its_log() {
-    for_each_release("store", |archive| async move {
+    for_each(RELEASES, "store", |archive| async move {
         fs::rename(archive.path("earlier-log.redb"), archive.path("1/log.redb")).unwrap();
         let config = NodeConfig::new(CLUSTER, 1, archive.path(1));
         match KvNode::start(endpoint().await, config).await.unwrap_err() {
@@ -127,22 +130,53 @@ fn upgraded_node_refuses_older_copy_of_its_log() {
 
 #[test]
 fn released_backup_restores_all_data() {
-    for_each_release("backup", |archive| async move {
-        let path = archive.path("backup");
-        let backup = read_backup(&mut File::open(&path).unwrap(), &Limits::default()).unwrap();
-        assert_whole(&backup.state, &archive);
-        assert_eq!(backup.founding_id, founding_id(&archive));
-        assert_eq!(backup.state.session_count(), 1);
+    // A restore replaces all log IDs, so any build can read any backup.
+    for_each(
+        &[RELEASES, OTHER_BUILDS].concat(),
+        "backup",
+        |archive| async move {
+            let path = archive.path("backup");
+            let backup = read_backup(&mut File::open(&path).unwrap(), &Limits::default()).unwrap();
+            assert_whole(&backup.state, &archive);
+            assert_eq!(backup.founding_id, founding_id(&archive));
+            assert_eq!(backup.state.session_count(), 1);
 
-        let (endpoint, config) = (
-            endpoint().await,
-            NodeConfig::new(CLUSTER, 1, archive.path(1)),
-        );
-        let members = BTreeMap::from([(1, endpoint.local_addr().unwrap().to_string())]);
-        let restored = restore(&path, &config, members).await.unwrap();
-        assert_eq!(restored.source_revision, revision(&archive));
-        let node = KvNode::start(endpoint, config).await.unwrap();
-        node.store().wait_applied(restored.revision + 1).await;
-        assert_whole(&node.store().read(Clone::clone), &archive);
+            let (endpoint, config) = (
+                endpoint().await,
+                NodeConfig::new(CLUSTER, 1, archive.path(1)),
+            );
+            let members = BTreeMap::from([(1, endpoint.local_addr().unwrap().to_string())]);
+            let restored = restore(&path, &config, members).await.unwrap();
+            assert_eq!(restored.source_revision, revision(&archive));
+            let node = KvNode::start(endpoint, config).await.unwrap();
+            node.store().wait_applied(restored.revision + 1).await;
+            assert_whole(&node.store().read(Clone::clone), &archive);
+        },
+    );
+}
+
+#[test]
+fn store_of_another_build_is_refused() {
+    for_each(OTHER_BUILDS, "store", |archive| async move {
+        let config = NodeConfig::new(CLUSTER, 1, archive.path(1));
+        let start = async || {
+            let started = KvNode::start(endpoint().await, config.clone()).await;
+            started.unwrap_err().to_string()
+        };
+        let recover = async {
+            let recovered = recover_with(&config, None, &RecoverOptions::default()).await;
+            recovered.unwrap_err().to_string()
+        };
+        archive.assert_refused_as_other_build(recover).await;
+        // Each of the three files is refused by itself.
+        for name in ["1/log.redb", "1/state/state.redb"] {
+            archive.assert_refused_as_other_build(start()).await;
+            fs::remove_file(archive.path(name)).unwrap();
+        }
+        super::archive::assert_names_other_build(&start().await);
+        // The new state file has taken nothing from the snapshot.
+        fs::remove_file(archive.path("1/state/current.snap")).unwrap();
+        let node = KvNode::start(endpoint().await, config).await.unwrap();
+        assert_eq!(node.store().applied_index(), 0);
     });
 }

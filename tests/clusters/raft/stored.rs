@@ -1,0 +1,65 @@
+//! Opens the directory that a killed `RaftNode` of a release left.
+
+#[path = "../kv/fixtures/notes.rs"]
+mod notes;
+
+use aqueduct_clusters::archive::{Archive, OTHER_BUILDS, RELEASES};
+use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError};
+
+use self::notes::{EARLY, Note, Notes, commands};
+use crate::kv::cluster::{STEP_TIMEOUT, run, until};
+
+/// Returns the releases that have `RaftNode`.
+fn with_raft_node(releases: &[&'static str]) -> Vec<&'static str> {
+    let first = releases.iter().position(|it| it.starts_with("929e5b1c"));
+    releases[first.unwrap()..].to_vec()
+}
+
+async fn start(archive: &Archive) -> Result<RaftNode<Notes>, NodeError> {
+    let mut config = NodeConfig::new(1, [(1, "127.0.0.1:0")], archive.path(1));
+    (config.snapshot_after, config.timeout) = (EARLY as u64, STEP_TIMEOUT);
+    RaftNode::start(config).await
+}
+
+#[test]
+fn released_raft_node_opens_with_all_data() {
+    for release in with_raft_node(RELEASES) {
+        run(async move {
+            let (archive, mut expected) = (Archive::unpack(release, "raft_node"), commands());
+            let snapshot = || std::fs::read(archive.path("1/state/current.snap")).unwrap();
+            let has = |text: &[u8]| snapshot().windows(text.len()).any(|it| it == text);
+            assert!(has(b"note 2") && !has(b"note 10"));
+            // The second start reads a snapshot that this release has taken of the deep state.
+            for _ in 0..2 {
+                let node = start(&archive).await.unwrap();
+                node.leader_changed(None).await.unwrap();
+                assert!(node.read(&()).await.unwrap() == expected);
+                let deep = node.write(&expected[EARLY + 2]).await;
+                assert!(matches!(deep, Err(RequestError::Invalid(_))), "{deep:?}");
+                for _ in 0..EARLY {
+                    let note = Note::Text("new note".into());
+                    assert_eq!(node.write(&note).await, Ok(expected.len() + 1));
+                    expected.push(note);
+                }
+                until(|| has(b"new note")).await;
+                node.shutdown().await.unwrap();
+            }
+        });
+    }
+}
+
+#[test]
+fn raft_node_refuses_the_directory_and_the_snapshot_of_another_build() {
+    for release in with_raft_node(OTHER_BUILDS) {
+        run(async move {
+            let other = Archive::unpack(release, "raft_node");
+            let own = Archive::unpack(with_raft_node(RELEASES)[0], "raft_node");
+            let snapshot = "1/state/current.snap";
+            std::fs::copy(other.path(snapshot), own.path(snapshot)).unwrap();
+            for archive in [other, own] {
+                let refusal = async { start(&archive).await.unwrap_err().to_string() };
+                archive.assert_refused_as_other_build(refusal).await;
+            }
+        });
+    }
+}
