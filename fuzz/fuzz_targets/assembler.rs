@@ -4,8 +4,8 @@
 #![no_main]
 
 use aqueduct::limits::{CHUNK_BYTES, GAPS_MAX};
-use aqueduct_proto::internal::{Assembler, AssemblerError, Inserted};
 use aqueduct::wire::Offset;
+use aqueduct_proto::internal::{Assembler, AssemblerError, Inserted};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 

@@ -3,7 +3,8 @@
 #![no_main]
 
 use aqueduct::chain::Store;
-use aqueduct::kv::{Limits, read_backup, read_snapshot, write_snapshot};
+use aqueduct::kv::internal::{read_snapshot, write_snapshot};
+use aqueduct::kv::{Limits, read_backup};
 use aqueduct::raft::internal::recode_snapshot;
 
 const HEADER_BYTES: usize = 26;

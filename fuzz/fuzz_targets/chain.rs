@@ -2,9 +2,9 @@
 
 #![no_main]
 
+use aqueduct::chain::internal::{Frame, FrameBuffer, Upward};
 use aqueduct::chain::{
-    Ack, Chain, Frame, FrameBuffer, Member, Offer, Overlap, Plan, Replica, Snapshot, State, Store,
-    Upward, Write,
+    Ack, Chain, Member, Offer, Overlap, Plan, Replica, Snapshot, State, Store, Write,
 };
 use aqueduct::msg::{Codec, Postcard};
 use aqueduct::time::Time;

@@ -4,7 +4,7 @@
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     #[cfg(fuzzing)]
-    aqueduct::raft::check_admission(bytes);
+    aqueduct::raft::internal::check_admission(bytes);
     #[cfg(not(fuzzing))]
     panic!(
         "run this with cargo-fuzz; {} bytes were not checked",

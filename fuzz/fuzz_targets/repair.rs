@@ -3,10 +3,10 @@
 
 #![no_main]
 
-use aqueduct_proto::internal::{Decoder, Encoder, Repair};
 use aqueduct::sim::content;
-use aqueduct_proto::internal::Assembler;
 use aqueduct::wire::Offset;
+use aqueduct_proto::internal::Assembler;
+use aqueduct_proto::internal::{Decoder, Encoder, Repair};
 
 /// The fuzzer's input: the start and length of a forward error correction block, the packet size,
 /// the lost packets as a bit set, and a forged repair packet.

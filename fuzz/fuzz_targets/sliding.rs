@@ -3,8 +3,8 @@
 
 #![no_main]
 
-use aqueduct_proto::internal::Assembler;
 use aqueduct::wire::Offset;
+use aqueduct_proto::internal::Assembler;
 use aqueduct_proto::internal::{SlidingDecoder, SlidingRepair};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 

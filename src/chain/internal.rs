@@ -1,5 +1,6 @@
 //! Items for the other crates of this project. They are not part of the public API.
 
+pub use crate::wire::{Frame, FrameBuffer, Upward};
 use crate::{ChainNode, NodeConfig, StateMachine};
 
 /// Returns the proof of a running member that has cancelled

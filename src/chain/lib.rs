@@ -41,5 +41,3 @@ pub use snapshot::Snapshot;
 pub use store::{Command, KEY_BYTES_MAX, Response, STORE_BYTES_MAX, Store, VALUE_BYTES_MAX};
 pub use watchdog::{Fault, Watchdog};
 pub use wire::NodeStatus;
-#[doc(hidden)]
-pub use wire::{Frame, FrameBuffer, Upward};

@@ -12,8 +12,10 @@ use std::fs::{self, File};
 use std::io::{self, Cursor, Write as _};
 use std::path::{Path, PathBuf};
 
-use aqueduct_raft::internal::{make_private, retry_while_busy, trust_entries};
-use aqueduct_raft::{DiskFailure, OpenError, PeerIdentity, RedbLog, create_directory};
+use aqueduct_raft::internal::{
+    DiskFailure, create_directory, make_private, retry_while_busy, trust_entries,
+};
+use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
 use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};

@@ -8,8 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 
-use aqueduct_raft::internal::private_file;
-use aqueduct_raft::sync_name;
+use aqueduct_raft::internal::{private_file, sync_name};
 
 use super::limits::Limits;
 use super::snapshot::{SnapshotError, read_position, read_snapshot};

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use aqueduct_raft::wire_version;
+use aqueduct_raft::internal::wire_version;
 use aqueduct_rpc::internal::{CallWindow, size_class};
 use bytes::Bytes;
 use portable_atomic::AtomicU64;

@@ -21,7 +21,8 @@ use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use aqueduct_raft::{DiskFailure, OpenDatabase, PeerIdentity, begin_database, is_damage};
+use aqueduct_raft::PeerIdentity;
+use aqueduct_raft::internal::{DiskFailure, OpenDatabase, begin_database, is_damage};
 use bytes::Bytes;
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, StorageBackend,

@@ -1,5 +1,6 @@
 //! Items for the other crates of this project. They are not part of the public API.
 
+pub use crate::snapshot::{read_snapshot, write_snapshot};
 use crate::{KvClient, NodeConfig};
 
 /// Returns a node's reason for not serving the client's latest call that ended in

@@ -33,7 +33,6 @@ mod clock;
 #[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod command;
 mod config;
-mod deprecated;
 mod directory;
 mod disk;
 mod events;
@@ -66,7 +65,6 @@ pub use client::{ClientConfig, KvClient, KvError, Lease, LockGuard, Probe, Write
 pub use clock::{ExpiryId, LeaseClock, NotHeld, Renewal, SESSION_TTL};
 pub use command::{Cmd, Compare, Expect, Op, Request, Txn};
 pub use config::{NodeConfig, NodeError};
-pub use deprecated::{Tenancy, Turn};
 pub use disk::StoreError;
 pub use events::{Event, Watched};
 pub use lease::LeaseView;
@@ -76,9 +74,7 @@ pub use node::KvNode;
 pub use protocol::{Consistency, Found, NodeReport, NodeStatus, PeerProblem};
 pub use recipe::{LockState, Mutex};
 pub use restore::{RecoverOptions, RestoreError, Restored, recover_with, restore};
-pub use snapshot::{
-    SnapshotError, SnapshotWriter, read_snapshot, read_snapshot_head, write_snapshot,
-};
+pub use snapshot::SnapshotError;
 pub use state::{Applied, Position, StateMachine};
 pub use transfer::SnapshotFile;
 

@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
-use aqueduct_raft::DiskFailure;
 use aqueduct_raft::internal::check_applied;
-use aqueduct_raft::internal::{BasicTypes, SnapshotDir};
+use aqueduct_raft::internal::{BasicTypes, DiskFailure, SnapshotDir};
 use bytes::Bytes;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Listener};
-use aqueduct_raft::internal::{LocalNode, retry_while_busy};
-use aqueduct_raft::{DiskFailure, OpenError, PeerHealth, PeerIdentity, RaftNet, RaftService};
+use aqueduct_raft::internal::{DiskFailure, LocalNode, retry_while_busy};
+use aqueduct_raft::{OpenError, PeerHealth, PeerIdentity, RaftNet, RaftService};
 use aqueduct_rpc::internal::reserve_for_nodes;
 use aqueduct_rpc::msg::tokio::RpcServer;
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard, ServerConfig};

@@ -6,8 +6,8 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use aqueduct_net::system_clock;
-use aqueduct_raft::internal::{CURRENT, private_file};
-use aqueduct_raft::{DiskFailure, PeerIdentity, RedbLog, create_directory, sync_name};
+use aqueduct_raft::internal::{CURRENT, DiskFailure, create_directory, private_file, sync_name};
+use aqueduct_raft::{PeerIdentity, RedbLog};
 use openraft::storage::RaftLogStorage;
 use openraft::{RaftLogReader, Vote};
 

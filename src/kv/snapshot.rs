@@ -87,17 +87,6 @@ pub enum SnapshotError {
 
 /// Writes a snapshot and returns its size. Wrap a file in a `BufWriter`.
 ///
-/// ```
-/// # mod aqueduct { pub use aqueduct_kv as kv; }
-/// use aqueduct::kv::{Limits, StateMachine, read_snapshot, write_snapshot};
-///
-/// let state = StateMachine::new(Limits::default());
-/// let mut file = Vec::new();
-/// write_snapshot(&state, &mut file)?;
-/// assert_eq!(read_snapshot(&mut file.as_slice(), &Limits::default())?, state);
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
-///
 /// # Errors
 ///
 /// Any error from writing to `out`.
@@ -124,7 +113,7 @@ pub fn write_snapshot(state: &StateMachine, out: &mut impl Write) -> io::Result<
 /// Write all leases, all records, and then each session followed by its responses, each in
 /// ascending order.
 #[derive(Debug)]
-pub struct SnapshotWriter<'w, W> {
+pub(super) struct SnapshotWriter<'w, W> {
     out: &'w mut W,
     crc: u32,
     bytes: u64,
@@ -137,7 +126,7 @@ impl<'w, W: Write> SnapshotWriter<'w, W> {
     /// # Errors
     ///
     /// Any error from writing to `out`. The same applies to the other methods.
-    pub fn new(
+    pub(super) fn new(
         out: &'w mut W,
         applied: Position,
         limits: &Limits,
@@ -160,27 +149,27 @@ impl<'w, W: Write> SnapshotWriter<'w, W> {
     }
 
     /// Writes a lease.
-    pub fn lease(&mut self, id: u64, ttl_ms: u64) -> io::Result<()> {
+    pub(super) fn lease(&mut self, id: u64, ttl_ms: u64) -> io::Result<()> {
         self.item(LEASE, &(id, ttl_ms))
     }
 
     /// Writes a record.
-    pub fn record(&mut self, key: &Bytes, record: &Versioned) -> io::Result<()> {
+    pub(super) fn record(&mut self, key: &Bytes, record: &Versioned) -> io::Result<()> {
         self.item(RECORD, &(key, record))
     }
 
     /// Writes a session.
-    pub fn session(&mut self, client: u128, ack_below: u64) -> io::Result<()> {
+    pub(super) fn session(&mut self, client: u128, ack_below: u64) -> io::Result<()> {
         self.item(SESSION, &(client, ack_below))
     }
 
     /// Writes a cached response that belongs to the most recently written session.
-    pub fn result(&mut self, seq: u64, answer: &Answer) -> io::Result<()> {
+    pub(super) fn result(&mut self, seq: u64, answer: &Answer) -> io::Result<()> {
         self.item(RESULT, &(seq, answer))
     }
 
     /// Completes the snapshot and returns its size in bytes.
-    pub fn finish(mut self) -> io::Result<u64> {
+    pub(super) fn finish(mut self) -> io::Result<u64> {
         self.put(&[END])?;
         let items = self.items;
         self.put(&items.to_be_bytes())?;
@@ -234,7 +223,7 @@ pub fn read_snapshot(
 ///
 /// # Errors
 /// As [`read_snapshot`].
-pub fn read_snapshot_head(
+pub(super) fn read_snapshot_head(
     input: &mut impl Read,
     limits: &Limits,
 ) -> Result<(Position, Bytes), SnapshotError> {

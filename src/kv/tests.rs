@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::snapshot::{SnapshotWriter, read_snapshot, write_snapshot};
 use super::*;
 
 /// A state machine with a simulated log, which grows by one entry per command.

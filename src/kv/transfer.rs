@@ -18,9 +18,6 @@ use super::state::StateMachine;
 #[derive(Debug)]
 pub struct SnapshotFile(pub(super) Transfer<StateMachine>);
 
-// The boxed loader hides this trait, although all that it holds is unwind safe.
-impl std::panic::UnwindSafe for SnapshotFile {}
-
 impl SnapshotFile {
     /// Wraps a published snapshot, to be read from its start.
     pub(super) fn to_send(file: File, files: Arc<SnapshotDir>) -> io::Result<Self> {

@@ -27,7 +27,6 @@ pub(crate) use self::view::is_quorum;
 use self::view::{Timeouts, View};
 
 /// A transport for pre-vote requests, such as [`RaftNet`](super::RaftNet).
-#[doc(alias = "Electorate")]
 pub trait PreVoteTransport<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
     /// Sends a pre-vote request to `target`, and returns that node's result of [`would_vote`], or
     /// `None` if it is unreachable. The caller applies a timeout.
@@ -88,7 +87,9 @@ pub(crate) async fn handle_pre_vote<C: RaftTypeConfig>(
 ///
 /// # Cancel safety
 /// This function is cancel safe.
-pub async fn quiet_for<C: RaftTypeConfig>(raft: &Raft<C>) -> Result<Duration, Fatal<C::NodeId>> {
+pub(crate) async fn quiet_for<C: RaftTypeConfig>(
+    raft: &Raft<C>,
+) -> Result<Duration, Fatal<C::NodeId>> {
     Ok(View::of(raft).await?.quiet_for())
 }
 

@@ -3,12 +3,18 @@
 use openraft::RaftTypeConfig;
 
 use crate::RedbLog;
-pub use crate::durable::retry_while_busy;
+#[cfg(fuzzing)]
+pub use crate::admission::check_admission;
+pub use crate::durable::{
+    DiskFailure, OpenDatabase, begin_database, create_directory, is_damage, retry_while_busy,
+    sync_name,
+};
 pub use crate::leader_mode::check_applied;
 pub use crate::local::{BasicTypes, Leadership, LocalNode, Members, Term, Unserved};
 pub use crate::node::{recode_snapshot, start_on};
 pub use crate::private::{make_private, private_file};
 pub use crate::snapshots::{CURRENT, SnapshotDir, TempFile, Transfer, is_intact};
+pub use crate::wire::{APPEND, PRE_VOTE, SNAPSHOT, VOTE, is_client_compatible, wire_version};
 
 /// Stops a log from decoding each entry before it stores it. This is for entries that contain no type
 /// of the application.

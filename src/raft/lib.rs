@@ -21,7 +21,6 @@
 )]
 
 mod admission;
-mod deprecated;
 mod durable;
 mod elections;
 mod gate;
@@ -49,20 +48,6 @@ mod settings;
 mod snapshots;
 mod wire;
 
-#[cfg(fuzzing)]
-pub use admission::check_admission;
-#[cfg(fuzzing)]
-#[allow(deprecated, reason = "the alias must stay exported")]
-pub use deprecated::check_cards;
-#[allow(deprecated, reason = "the alias must stay exported")]
-pub use deprecated::is_same_for_clients;
-pub use deprecated::{Electorate, Place};
-#[doc(hidden)]
-pub use durable::{
-    DiskFailure, OpenDatabase, begin_database, create_directory, is_damage, sync_name,
-};
-#[doc(hidden)]
-pub use elections::quiet_for;
 pub use elections::{PreVoteTransport, elections, would_vote};
 pub use guard::QuorumGuard;
 pub use identity::PeerIdentity;
@@ -75,7 +60,3 @@ pub use profile::RaftProfile;
 pub use reads::{ReadBatcher, ReadError};
 pub use refusal::{Refusal, RefusalCause};
 pub use server::{RaftServer, RaftService};
-pub use wire::{
-    APPEND, Fault, FaultKind, INSTALL_CHUNK, PRE_VOTE, SNAPSHOT, VOTE, is_client_compatible,
-    wire_version,
-};

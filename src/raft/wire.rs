@@ -21,7 +21,7 @@ pub const APPEND: u16 = 0x0101;
 /// The method for `RequestVote`.
 pub const VOTE: u16 = 0x0102;
 /// The method for one snapshot chunk, as produced by openraft 0.9's own chunking.
-pub const INSTALL_CHUNK: u16 = 0x0103;
+pub(crate) const INSTALL_CHUNK: u16 = 0x0103;
 /// The method for streaming a whole snapshot.
 pub const SNAPSHOT: u16 = 0x0104;
 /// The method for a pre-vote, which asks how the peer would respond to a `RequestVote`.
@@ -68,8 +68,7 @@ pub fn is_client_compatible(one: u16, other: u16) -> bool {
 
 /// The kind of a peer's error. Its encoding is independent of openraft's error types.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum FaultKind {
+pub(crate) enum FaultKind {
     /// The peer's Raft has stopped after a disk failure, a panic or a shutdown.
     Fatal,
     /// The peer has no such Raft group.
@@ -123,11 +122,11 @@ impl FaultKind {
 /// An error returned by a peer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the peer returned {kind:?}: {text}")]
-pub struct Fault {
+pub(crate) struct Fault {
     /// The kind of error.
-    pub kind: FaultKind,
+    pub(crate) kind: FaultKind,
     /// A human-readable message.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 impl Fault {

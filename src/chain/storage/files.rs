@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aqueduct_raft::internal::private_file;
-use aqueduct_raft::{create_directory, sync_name};
+use aqueduct_raft::internal::{create_directory, private_file, sync_name};
 use portable_atomic::AtomicU64;
 
 pub(super) const LOG: &str = "log.redb";

@@ -10,7 +10,8 @@ use std::time::Duration;
 use aqueduct_chain::internal::recovery_cancelled;
 use aqueduct_chain::{ChainNode, Command, NodeConfig, NodeError, Store, Wait};
 use aqueduct_kv::KvNode;
-use aqueduct_raft::{OpenError, create_directory};
+use aqueduct_raft::OpenError;
+use aqueduct_raft::internal::create_directory;
 use serde_json::json;
 
 use super::cli::{CLUSTER, ControlArguments, NodeArguments};

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_kv::{KvNode, NodeConfig, NodeError};
-use aqueduct_raft::{RaftProfile, create_directory};
+use aqueduct_raft::RaftProfile;
+use aqueduct_raft::internal::create_directory;
 use serde_json::json;
 use tokio::task::JoinSet;
 

@@ -14,7 +14,7 @@ use aqueduct_net::tokio::Stream;
 use aqueduct_proto::config::Keepalive;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
-use aqueduct_raft::is_client_compatible;
+use aqueduct_raft::internal::is_client_compatible;
 use aqueduct_rpc::internal::{Names, TaskClock, connection_class};
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{

@@ -4,8 +4,8 @@ use std::io::Seek;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use aqueduct_raft::internal::{SnapshotDir, is_intact};
-use aqueduct_raft::{PeerIdentity, create_directory};
+use aqueduct_raft::PeerIdentity;
+use aqueduct_raft::internal::{SnapshotDir, create_directory, is_intact};
 use redb::StorageBackend;
 use tokio::sync::{Notify, watch};
 

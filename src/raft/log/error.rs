@@ -8,7 +8,6 @@ use bytes::Bytes;
 /// The location of corruption in a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-#[doc(alias = "Place")]
 pub enum CorruptionLocation {
     /// The entry with this index.
     Entry(u64),

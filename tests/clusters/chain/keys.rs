@@ -4,9 +4,11 @@ use aqueduct::Config;
 use aqueduct::msg::tokio::RpcClient;
 use aqueduct::msg::{self, Codec, Hello, Postcard};
 use aqueduct::tokio::{Endpoint, Stream};
-use aqueduct_chain::{ChainNode, Frame, NodeConfig, Store};
+use aqueduct_chain::internal::Frame;
+use aqueduct_chain::{ChainNode, NodeConfig, Store};
 use aqueduct_kv::{Consistency, KvClient, KvError, KvNode};
-use aqueduct_raft::{APPEND, PeerIdentity, VOTE, wire_version};
+use aqueduct_raft::PeerIdentity;
+use aqueduct_raft::internal::{APPEND, VOTE, wire_version};
 use aqueduct_secure::{PeerKey, PrivateKey, Security};
 use bytes::Bytes;
 

@@ -10,7 +10,7 @@ use aqueduct::msg::tokio::RpcClient;
 use aqueduct::msg::{CallOptions, ClientConfig, Codec, Hello, Postcard};
 use aqueduct::tokio::Stream;
 use aqueduct_kv::{Answer, Cmd, KvClient, Request};
-use aqueduct_raft::wire_version;
+use aqueduct_raft::internal::wire_version;
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 use bytes::Bytes;

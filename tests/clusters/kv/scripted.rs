@@ -11,7 +11,8 @@ use aqueduct_kv::{
     Answer, ClientConfig, Cmd, Consistency, Found, KvClient, KvError, KvNode, KvTypes, Mutex,
     NodeConfig, Request, Versioned,
 };
-use aqueduct_raft::{RaftProfile, wire_version};
+use aqueduct_raft::RaftProfile;
+use aqueduct_raft::internal::wire_version;
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
 use openraft::testing::log_id;

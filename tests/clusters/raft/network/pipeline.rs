@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use aqueduct::msg::tokio::RpcClient;
 use aqueduct::msg::{ClientConfig, Codec, Postcard, Status};
-use aqueduct_raft::{APPEND, RaftProfile, wire_version};
+use aqueduct_raft::RaftProfile;
+use aqueduct_raft::internal::{APPEND, wire_version};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
