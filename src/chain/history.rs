@@ -10,8 +10,8 @@
 //!                    11 ---- b ---- 30 its successor
 //! ```
 //!
-//! The entry that starts a branch is a `Write::Open` whose nonce has a reserved prefix. Replicas
-//! that only know `LINK_V1` store and forward it like any other write.
+//! The entry that starts a branch is a `Write::Open` whose nonce has a reserved prefix. It is stored
+//! and forwarded like any other write.
 
 use std::fmt;
 

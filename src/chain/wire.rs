@@ -20,8 +20,8 @@ pub(crate) const READ: u16 = 2;
 pub(crate) const VERSION: u16 = 3;
 /// Takes `()` and returns a [`NodeStatus`].
 pub(crate) const STATUS: u16 = 4;
-/// Takes a stream of [`Frame`]s and returns a stream of `Ack`s. Used if a peer lacks [`LINK`].
-pub(crate) const LINK_V1: u16 = 5;
+/// Reserved. A replica that calls it is too old for [`LINK`].
+pub(crate) const RESERVED: u16 = 5;
 /// Takes [`Frame::Open`], an `Offer` and further frames. Returns a stream of [`Upward`] messages.
 pub(crate) const LINK: u16 = 6;
 /// Takes a `Member` and returns whether the replica can call that member.

@@ -8,6 +8,7 @@ mod invariants;
 pub(crate) mod journal;
 mod keys;
 mod model;
+mod old_replica;
 mod other_chain;
 mod overload;
 mod progress;

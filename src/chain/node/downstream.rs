@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_rpc::msg::tokio::BodyWriter;
-use aqueduct_rpc::msg::{CallOptions, Class, RpcError, code};
+use aqueduct_rpc::msg::{CallOptions, Class};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -14,12 +14,11 @@ use tokio::time::{sleep, timeout};
 use super::frames::{FrameReader, LinkError};
 use super::shared::Shared;
 use crate::error::NodeError;
-use crate::history::History;
 use crate::machine::{State, StateMachine};
 use crate::membership::{Chain, Member};
 use crate::replica::{BATCH_BYTES, Replica};
 use crate::snapshot::{Snapshot, fingerprint};
-use crate::wire::{Frame, LINK, LINK_V1, Upward, frame};
+use crate::wire::{Frame, LINK, Upward, frame};
 
 const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_millis(300);
@@ -61,23 +60,18 @@ struct Downstream<'a, S: StateMachine> {
 
 impl<S: StateMachine> Downstream<'_, S> {
     async fn link(&self) -> Result<Infallible, LinkError> {
-        let (mut writer, mut reader) = self.open(LINK).await?;
+        let (mut writer, mut reader) = self.open().await?;
         let offer = self.with(|replica| replica.offer())?;
         // If the successor has already refused the call, its response says why.
         let _ = writer.send(frame(&offer)).await;
         let start = loop {
-            match self.next(&mut reader).await {
-                Ok(Upward::Start(start)) => break start,
-                Ok(Upward::Heartbeat) => {}
-                Ok(Upward::Ack(_) | Upward::Recorded(_)) => {
+            let message = self.next(&mut reader).await;
+            match message.inspect_err(|error| self.shared.on_call_failed(error.downcast_ref()))? {
+                Upward::Start(start) => break start,
+                Upward::Heartbeat => {}
+                Upward::Ack(_) | Upward::Recorded(_) => {
                     return Err("the offer was not answered".into());
                 }
-                Err(error) => match error.downcast_ref() {
-                    Some(RpcError::Remote(it)) if it.code == code::UNKNOWN_METHOD => {
-                        return self.link_v1().await;
-                    }
-                    _ => return Err(error),
-                },
             }
         };
         let state = self.with(|replica| match start {
@@ -100,37 +94,10 @@ impl<S: StateMachine> Downstream<'_, S> {
         }
     }
 
-    /// Serves a successor that only knows `LINK_V1`. It reads no history and sends no heartbeats,
-    /// so it counts as alive while the link is open. It records no commits, so its acknowledgement
-    /// also serves as that report.
-    async fn link_v1(&self) -> Result<Infallible, LinkError> {
-        let (writer, mut reader) = self.open(LINK_V1).await?;
-        let mut state = self.with(Replica::open_downstream)?;
-        if let Some(state) = &mut state {
-            state.history = History::default();
-        }
-        let receiving = async {
-            loop {
-                self.heard();
-                if let Ok(ack) = timeout(self.shared.heartbeat(), reader.next(|| ())).await {
-                    let ack = ack?;
-                    self.shared.with(|core| {
-                        core.replica.handle_ack(ack)?;
-                        core.replica.handle_recorded(ack)
-                    })?;
-                }
-            }
-        };
-        tokio::select! {
-            ended = self.send(state, writer) => ended,
-            ended = receiving => ended,
-        }
-    }
-
-    async fn open(&self, method: u16) -> Result<(BodyWriter, FrameReader), LinkError> {
+    async fn open(&self) -> Result<(BodyWriter, FrameReader), LinkError> {
         let peers = &self.shared.peers;
         let client = peers.connect(self.successor, Class::BULK).await?;
-        let (mut writer, reader) = client.call_streaming(method, &CallOptions::default())?;
+        let (mut writer, reader) = client.call_streaming(LINK, &CallOptions::default())?;
         let open = Frame::Open {
             chain: self.chain.id,
             epoch: self.chain.epoch,
@@ -142,11 +109,8 @@ impl<S: StateMachine> Downstream<'_, S> {
     /// Returns the successor's next message, or fails if nothing arrives for one lease. That closes
     /// the link, so the successor stops hearing from this replica too.
     async fn next(&self, reader: &mut FrameReader) -> Result<Upward, LinkError> {
-        timeout(self.shared.config.lease, reader.next(|| self.heard())).await?
-    }
-
-    fn heard(&self) {
-        self.shared.lock().watchdog.on_successor(self.shared.now());
+        let heard = || self.shared.lock().watchdog.on_successor(self.shared.now());
+        timeout(self.shared.config.lease, reader.next(heard)).await?
     }
 
     /// Changes the replica. Fails if it has left this link's epoch, because the messages of a later

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use aqueduct_rpc::msg::{Codec, Postcard, RpcError, code};
+use aqueduct_rpc::msg::{Codec, Postcard};
 use tokio::time::{sleep, timeout};
 
 use super::shared::Shared;
@@ -64,7 +64,10 @@ pub(super) async fn is_reached_by<S: StateMachine>(
     let call = shared.peers.call(tail, REACH, body);
     match timeout(shared.config.lease * 2, call).await {
         Ok(Ok(Ok(is_reached))) => is_reached,
-        Ok(Err(RpcError::Remote(status))) => status.code == code::UNKNOWN_METHOD,
+        Ok(Err(error)) => {
+            shared.on_call_failed(Some(&error));
+            false
+        }
         _ => false,
     }
 }

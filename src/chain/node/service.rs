@@ -21,7 +21,7 @@ use crate::machine::{MESSAGE_BYTES_MAX, Outcome, StateMachine, Write};
 use crate::membership::{Member, Stamp};
 use crate::replica::{Ack, Read, Rejection};
 use crate::wire::{
-    BODY_BYTES_MAX, Frame, LINK, LINK_V1, REACH, READ, STATUS, VERSION, WRITE, wants_other_chain,
+    BODY_BYTES_MAX, Frame, LINK, REACH, READ, RESERVED, STATUS, VERSION, WRITE, wants_other_chain,
 };
 
 const HANDLERS_MAX: usize = 4_096;
@@ -84,7 +84,7 @@ impl<S: StateMachine> ReplicaService<S> {
         if key.is_none() && !shared.config.replica_keys.is_empty() {
             return Err(refused("this needs a client key or certificate"));
         }
-        match !matches!(cx.method, LINK | LINK_V1 | REACH) || shared.peers.is_replica(key) {
+        match !matches!(cx.method, LINK | RESERVED | REACH) || shared.peers.is_replica(key) {
             true => Ok(()),
             false => Err(refused(NOT_PREDECESSOR)),
         }
@@ -105,7 +105,7 @@ impl<S: StateMachine> ReplicaService<S> {
         self.check_key(cx)?;
         self.check_chain(cx)?;
         let method = cx.method;
-        let _permit = match body.is_buffered() || matches!(method, LINK | LINK_V1) {
+        let _permit = match body.is_buffered() || method == LINK {
             true => None,
             false => self.large_requests.acquire().await.ok(),
         };
@@ -124,11 +124,16 @@ impl<S: StateMachine> ReplicaService<S> {
                 Ok(member) => Ok(self.reach(cx, &member).await?),
                 Err(rejection) => Err(rejection),
             }),
-            LINK | LINK_V1 => {
+            LINK => {
                 // The permit also bounds the memory of links whose first frame has not arrived yet.
                 let _permit = self.large_requests.acquire().await;
                 let link = timeout(self.shared.config.lease, self.link(cx, body)).await;
                 link.unwrap_or_else(|_| Err(refused("the replica is in an earlier epoch")))
+            }
+            RESERVED => {
+                self.shared.warn_of_old_replica();
+                let text = "unknown method; the calling replica is too old, so upgrade it";
+                Err(Status::refused(code::UNKNOWN_METHOD, text))
             }
             _ => Err(Status::refused(code::UNKNOWN_METHOD, "unknown method")),
         }
@@ -235,7 +240,6 @@ impl<S: StateMachine> ReplicaService<S> {
         let stamp = Stamp { chain, epoch };
         let link = Link {
             stamp,
-            is_v1: cx.method == LINK_V1,
             reader,
             writer,
         };

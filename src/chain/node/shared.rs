@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
+use aqueduct_rpc::msg::{RpcError, code};
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -41,6 +42,7 @@ pub(super) struct Shared<S: StateMachine> {
     /// Makes the node read the membership again.
     pub(super) wake_control: Notify,
     progress: Notify,
+    old_replica_warning: Once,
     core: Mutex<Core<S>>,
 }
 
@@ -138,6 +140,7 @@ impl<S: StateMachine> Shared<S> {
             wake_upstream: Notify::new(),
             wake_control: Notify::new(),
             progress: Notify::new(),
+            old_replica_warning: Once::new(),
         }
     }
 
@@ -227,6 +230,19 @@ impl<S: StateMachine> Shared<S> {
         if let Some(problem) = problem.filter(|it| Some(it) != before.as_ref()) {
             tracing::info!(problem, "the chain replica is not serving");
         }
+    }
+
+    /// Warns if a call has failed because the other replica lacks the method.
+    pub(super) fn on_call_failed(&self, error: Option<&RpcError>) {
+        if matches!(error, Some(RpcError::Remote(it)) if it.code == code::UNKNOWN_METHOD) {
+            self.warn_of_old_replica();
+        }
+    }
+
+    pub(super) fn warn_of_old_replica(&self) {
+        self.old_replica_warning.call_once(|| {
+            tracing::warn!("a neighbor in the chain is too old for this replica; upgrade it");
+        });
     }
 
     pub(super) fn status(&self) -> NodeStatus {

@@ -22,7 +22,6 @@ const DISK_FAILED: &str = "the disk has failed";
 /// A link whose first frame named the replica's chain and epoch.
 pub(super) struct Link {
     pub(super) stamp: Stamp,
-    pub(super) is_v1: bool,
     pub(super) reader: FrameReader,
     pub(super) writer: DuplexStream,
 }
@@ -52,14 +51,11 @@ async fn serve<S: StateMachine>(
     shared: &Shared<S>,
     mut link: Link,
 ) -> Result<Infallible, LinkError> {
-    if !link.is_v1 {
-        let start = answer_offer(shared, &mut link).await?;
-        link.writer.write_all(&frame(&Upward::Start(start))).await?;
-    }
+    let start = answer_offer(shared, &mut link).await?;
+    link.writer.write_all(&frame(&Upward::Start(start))).await?;
     let upstream = Upstream {
         shared,
         stamp: link.stamp,
-        is_v1: link.is_v1,
         heard_at: watch::Sender::new(shared.now()),
     };
     tokio::select! {
@@ -107,7 +103,6 @@ fn poll_upward<S: StateMachine>(replica: &mut Replica<S>) -> Option<(Ack, Upward
 struct Upstream<'a, S: StateMachine> {
     shared: &'a Shared<S>,
     stamp: Stamp,
-    is_v1: bool,
     heard_at: watch::Sender<Time>,
 }
 
@@ -169,15 +164,13 @@ impl<S: StateMachine> Upstream<'_, S> {
                 Some((ack, _)) if ack.epoch != self.stamp.epoch => {
                     return Err("the epoch has ended".into());
                 }
-                Some((ack, Upward::Ack(_))) if self.is_v1 => frame(&ack),
-                Some(_) if self.is_v1 => continue,
                 Some((_, message)) => frame(&message),
                 None => {
                     let woken = timeout(shared.heartbeat(), shared.wake_upstream.notified()).await;
                     // Stop sending heartbeats when nothing arrives, so that the predecessor notices
                     // that its frames are lost.
                     let hears = shared.now() - *self.heard_at.borrow() < shared.config.lease / 2;
-                    if woken.is_ok() || self.is_v1 || !hears {
+                    if woken.is_ok() || !hears {
                         continue;
                     }
                     frame(&Upward::Heartbeat)

@@ -30,7 +30,7 @@ pub(crate) async fn status(nodes: &Nodes, out: Output) -> Done {
                 continue;
             }
         };
-        // A node of an older release does not support `report`.
+        // The status is still worth printing if this second call fails.
         let report = client.report(address).await.ok();
         let mut object = report
             .as_ref()

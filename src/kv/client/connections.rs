@@ -17,9 +17,7 @@ use aqueduct_proto::time::Time;
 use aqueduct_raft::internal::is_client_compatible;
 use aqueduct_rpc::internal::{Names, TaskClock, connection_class};
 use aqueduct_rpc::msg::tokio::RpcClient;
-use aqueduct_rpc::msg::{
-    self, CallOptions, Class, Codec, Hello, Mismatch, Postcard, RpcError, code,
-};
+use aqueduct_rpc::msg::{self, CallOptions, Class, Codec, Hello, Mismatch, Postcard, RpcError};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -180,16 +178,14 @@ impl Connections {
         connection: &Connection,
         wait: Deadline,
     ) -> Result<NodeStatus, CallError> {
-        let client = &connection.client;
-        let (status, founding) = match self.describe::<NodeReport>(client, REPORT, wait).await {
-            // A release without REPORT has no founding ID.
-            Err(CallError::Rpc(RpcError::Remote(it))) if it.code == code::UNKNOWN_METHOD => self
-                .describe(client, STATUS, wait)
-                .await
-                .map(|it| (it, None)),
-            report => report.map(|it| (it.status, it.founding_id)),
-        }
-        .map_err(|error| CallError::Unchecked(error.to_string()))?;
+        let report = self.call_on(&connection.client, REPORT, Bytes::new(), wait);
+        let report: NodeReport = match report.await {
+            Ok(Outcome::Done(report)) => report,
+            Ok(Outcome::Invalid(why)) => return Err(CallError::Unchecked(why)),
+            Ok(_) => return Err(CallError::Unchecked("it gives no status".into())),
+            Err(error) => return Err(CallError::Unchecked(error.to_string())),
+        };
+        let (status, founding) = (report.status, report.founding_id);
         let mut state = self.state();
         if !connection.is_ours() && founding != state.founding {
             let cluster = founding.map_or("no cluster yet", |_| "another cluster");
@@ -201,19 +197,6 @@ impl Connections {
             state.founding = founding;
         }
         Ok(status)
-    }
-
-    async fn describe<A: DeserializeOwned>(
-        &self,
-        client: &RpcClient,
-        method: u16,
-        wait: Deadline,
-    ) -> Result<A, CallError> {
-        match self.call_on(client, method, Bytes::new(), wait).await? {
-            Outcome::Done(description) => Ok(description),
-            Outcome::Invalid(why) => Err(CallError::Unchecked(why)),
-            _ => Err(CallError::Unchecked("it gives no status".into())),
-        }
     }
 
     async fn call_on<A: DeserializeOwned>(

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use aqueduct_rpc::msg::{RpcError, code};
+use aqueduct_rpc::msg::RpcError;
 
 use crate::wire::{Fault, FaultKind};
 
@@ -23,8 +23,6 @@ pub(super) enum Failure {
     Fault(Fault),
     /// The peer or this node is overloaded, or does not accept the call.
     Refused(String),
-    /// The peer is of an older release, which lacks the method.
-    UnknownMethod,
     /// The response is malformed.
     Malformed(String),
     /// The quorum guard has paused this leader's sending.
@@ -40,7 +38,6 @@ impl Failure {
             RpcError::Deadline { .. } | RpcError::Cancelled { .. } => Failure::TimedOut { heard },
             RpcError::WrongPeer(_) => Failure::NotConnected(error.to_string()),
             RpcError::Protocol(_) => Failure::Malformed(error.to_string()),
-            RpcError::Remote(it) if it.code == code::UNKNOWN_METHOD => Failure::UnknownMethod,
             error => Failure::Refused(error.to_string()),
         }
     }
@@ -59,7 +56,6 @@ impl fmt::Display for Failure {
             }
             Failure::Fault(fault) => fault.fmt(f),
             Failure::Refused(why) => write!(f, "refused: {why}"),
-            Failure::UnknownMethod => f.write_str("refused: the peer does not know the method"),
             Failure::Malformed(why) => write!(f, "invalid response: {why}"),
             Failure::Silent => f.write_str("this leader has no quorum and has paused sending"),
         }
@@ -131,9 +127,7 @@ impl FailureTracker {
                 kind: FaultKind::NotAdmitted,
                 ..
             }) => (ReportedError::Unreachable, true),
-            Failure::Fault(_) | Failure::Refused(_) | Failure::UnknownMethod => {
-                (ReportedError::Unreachable, false)
-            }
+            Failure::Fault(_) | Failure::Refused(_) => (ReportedError::Unreachable, false),
             Failure::Malformed(_) => (ReportedError::Unreachable, true),
         };
         match failure {

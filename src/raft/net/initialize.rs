@@ -9,7 +9,6 @@ use openraft::raft::VoteRequest;
 use openraft::{Raft, RaftTypeConfig, Vote};
 use tokio::task::JoinSet;
 
-use super::failure::Failure as CallFailure;
 use super::{BACKOFF_MIN, NodeAddr, RaftNet};
 use crate::admission::IdentityRecord;
 use crate::elections::PreVoteTransport;
@@ -128,8 +127,7 @@ where
         for response in responses.join_all().await {
             match response {
                 Ok(Some(rival)) => return Err(rival),
-                // A node of an older release cannot promise anything, and counts as agreeing.
-                Ok(None) | Err((CallFailure::UnknownMethod, _)) => reserved += 1,
+                Ok(None) => reserved += 1,
                 Err(_) => {}
             }
         }

@@ -111,7 +111,7 @@ where
         }
         let rounds = if helpers == 0 { 1 } else { 2 };
         for successor in &voters[..voters.len() - helpers] {
-            // A node of an older release does not know the request.
+            // If the call fails, try the next successor.
             if self
                 .ask_to_campaign(metrics, successor, rounds)
                 .await

@@ -13,7 +13,7 @@ pub(super) fn service(settings: &str) -> String {
 }
 
 /// Returns an error message if the two sides' settings differ. A side that sends none matches any,
-/// because it may run an older release.
+/// because a program need not set any.
 pub(super) fn difference(mine: &Hello, theirs: &Hello) -> Option<String> {
     let [mine, theirs] = [mine, theirs].map(|hello| {
         let settings = hello.service.strip_prefix(SERVICE);

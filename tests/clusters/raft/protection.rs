@@ -124,9 +124,8 @@ fn conflicting_initializations_create_only_one_cluster() {
     });
 }
 
-/// Only a release that lacks RESERVE may agree by refusing it.
 #[test]
-fn overloaded_node_does_not_agree_to_a_new_cluster() {
+fn node_that_refuses_reserve_does_not_agree_to_a_new_cluster() {
     const REFUSALS: u32 = 60;
     block_on(async {
         let founder =
@@ -144,10 +143,11 @@ fn overloaded_node_does_not_agree_to_a_new_cluster() {
             let empty = VoteResponse::new(Vote::new(0, 2_u64), None, true);
             std::future::ready(match cx.method {
                 PRE_VOTE => Ok(Postcard.encode(&(0_u8, empty)).unwrap()),
-                _ if count.fetch_add(1, Ordering::Relaxed) < REFUSALS => {
-                    Err(Status::refused(code::OVERLOADED, "busy"))
-                }
-                _ => Err(Status::refused(code::UNKNOWN_METHOD, "unknown")),
+                _ => match count.fetch_add(1, Ordering::Relaxed) {
+                    REFUSALS.. => Ok(Postcard.encode(&(0_u8, None::<()>)).unwrap()),
+                    odd if odd % 2 == 1 => Err(Status::refused(code::OVERLOADED, "busy")),
+                    _ => Err(Status::refused(code::UNKNOWN_METHOD, "unknown")),
+                },
             })
         };
         let server = RpcServer::new(hello, ServerConfig::default(), answer);

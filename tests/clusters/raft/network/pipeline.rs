@@ -104,7 +104,7 @@ impl Scene {
     }
 }
 
-/// A peer of an earlier release announces no feature, and gets one append at a time.
+/// A peer that announces no feature gets one append at a time.
 #[test]
 fn appends_in_flight_are_limited_in_number_and_size() {
     for (features, count, bytes) in [(u32::MAX, 32, 1), (u32::MAX, 4, 1 << 20), (0, 1, 1)] {
