@@ -4,8 +4,8 @@ use std::io::Seek;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use aqueduct_raft::internal::{SnapshotDir, is_intact};
-use aqueduct_raft::{PeerIdentity, create_directory};
+use aqueduct_raft::PeerIdentity;
+use aqueduct_raft::internal::{SnapshotDir, create_directory, is_intact};
 use redb::StorageBackend;
 use tokio::sync::{Notify, watch};
 
@@ -63,6 +63,8 @@ impl KvStore {
         let mut state = disk.state(owner, &limits)?;
         let files = Arc::new(SnapshotDir::open(directory, disk.failure.clone())?);
         if let Some(newer) = newer_snapshot(&files, &state)? {
+            // Keep the state file as it is if this build cannot use the snapshot.
+            Engine::read(newer.engine())?;
             disk.replace(&newer)?;
             state = newer;
         }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 /// The location of corruption in a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-#[doc(alias = "Place")]
 pub enum CorruptionLocation {
     /// The entry with this index.
     Entry(u64),
@@ -69,7 +68,7 @@ pub enum OpenError {
     /// The file is already open.
     #[error("the log is open already")]
     InUse,
-    /// An I/O error.
+    /// An I/O error, or a log that only another build can open, which has the kind `Unsupported`.
     #[error(transparent)]
     Io(#[from] io::Error),
 }

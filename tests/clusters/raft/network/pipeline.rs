@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use aqueduct::msg::tokio::RpcClient;
 use aqueduct::msg::{ClientConfig, Codec, Postcard, Status};
-use aqueduct_raft::{APPEND, RaftProfile, wire_version};
+use aqueduct_raft::RaftProfile;
+use aqueduct_raft::internal::{APPEND, wire_version};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -103,7 +104,7 @@ impl Scene {
     }
 }
 
-/// A peer of an earlier release announces no feature, and gets one append at a time.
+/// A peer that announces no feature gets one append at a time.
 #[test]
 fn appends_in_flight_are_limited_in_number_and_size() {
     for (features, count, bytes) in [(u32::MAX, 32, 1), (u32::MAX, 4, 1 << 20), (0, 1, 1)] {
