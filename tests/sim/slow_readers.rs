@@ -61,7 +61,9 @@ impl Server {
         let host = sim.add_host_with("server", EndpointConfig::new().with_memory(budget));
         let next = Rc::new(Cell::new(None::<BoxedApp>));
         let accepted = next.clone();
-        sim.listen(host, config.clone(), move || accepted.take().expect("one at a time"));
+        sim.listen(host, config.clone(), move || {
+            accepted.take().expect("one at a time")
+        });
         Server {
             sim,
             host,
