@@ -225,7 +225,9 @@ fn silent_senders_make_room_at_the_limit() {
     let (receiver, address) = sandbox.serve("receive 127.0.0.1:0 --into inbox --insecure");
     let relay = Relay::start(address, Impairments::default());
     let connect = |_| aqueduct::Stream::connect(relay.local_addr()).unwrap();
-    let _silent = Vec::from_iter((0..65).map(connect));
+    let _silent = Vec::from_iter((0..64).map(connect));
+    // The refusal may arrive before `connect` returns.
+    let _refused = aqueduct::Stream::connect(relay.local_addr());
     receiver.wait_for("too many senders");
     relay.cut(true);
     pause(Duration::from_millis(5_200));
