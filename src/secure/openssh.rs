@@ -53,6 +53,10 @@ impl<'a> HostKey<'a> {
         self.kind.starts_with("ssh-ed25519")
     }
 
+    fn names(&self) -> impl Iterator<Item = &str> {
+        self.host.split(',')
+    }
+
     fn is_hashed(&self) -> bool {
         self.host.starts_with('|')
     }
@@ -60,18 +64,23 @@ impl<'a> HostKey<'a> {
 
 /// Returns whether a line belongs to another host than the first Ed25519 key does.
 ///
-/// Names with that same key are aliases. Hashed names cannot be compared, because each has its own
-/// salt. There, a second key of any one type shows a second host.
+/// Names with that same key are aliases. A key of another type is not trusted, so its line needs only
+/// one of those names. Hashed names cannot be compared, because each has its own salt. There, a second
+/// key of any one type shows a second host.
 pub(crate) fn has_several_hosts(lines: &[HostKey<'_>]) -> bool {
     let Some(first) = lines.iter().find(|it| it.is_ed25519()) else {
         return false;
     };
     let aliases = lines.iter().filter(|it| it.base64 == first.base64);
+    let names = BTreeSet::from_iter(aliases.clone().flat_map(HostKey::names));
     let aliases = BTreeSet::from_iter(aliases.map(|it| it.host));
     let mut keys = BTreeMap::from([(first.kind, first.base64)]);
     !lines.iter().all(|it| {
         let is_only_one = *keys.entry(it.kind).or_insert(it.base64) == it.base64;
-        aliases.contains(it.host) || first.is_hashed() && it.is_hashed() && is_only_one
+        let is_untrusted_alias = !it.is_ed25519() && it.names().any(|it| names.contains(&it));
+        aliases.contains(it.host)
+            || is_untrusted_alias
+            || first.is_hashed() && it.is_hashed() && is_only_one
     })
 }
 
@@ -180,6 +189,7 @@ mod tests {
             ("|1|a ssh-rsa AAAA;|1|b ssh-rsa BBBB;|1|c ONE", None),
             ("|1|a ssh-rsa AAAA;|1|b ecdsa-x BBBB;|1|c ONE", Some(1)),
             ("a ONE;192.0.2.1 ssh-rsa AAAA;192.0.2.1 ONE", Some(2)),
+            ("a,192.0.2.1 ONE;a ecdsa-x AAAA", Some(1)),
             ("a ONE;a TWO", Some(2)),
             ("ONE;TWO", Some(2)),
         ] {
