@@ -166,7 +166,7 @@ pub use aqueduct_secure as secure;
 #[doc(inline)]
 pub use aqueduct_sim as sim;
 
-// The Rust blocks of these pages are doctests. `tests/manual` includes the other pages.
+// The Rust blocks of these pages are doctests. `tests/checks/manual` includes the other pages.
 #[cfg(all(doctest, feature = "runtime"))]
 #[doc = include_str!("../README.md")]
 struct Readme;

@@ -2,11 +2,6 @@
 //! share a binary so that they run at the same time. A module's name selects its tests, as in
 //! `cargo test --test transport sim::`.
 
-mod congestion;
-mod example_programs;
-// These tests need `fork` and signals. `conformance` tests the exit on every platform.
-#[cfg(unix)]
-mod exit;
-mod scripts;
+mod programs;
 mod secure;
 mod sim;

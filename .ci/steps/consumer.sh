@@ -117,7 +117,7 @@ step_packaging() {
     export CARGO_PROFILE_DEV_DEBUG=false
 
     consumer "git = \"file://$root\", rev = \"$commit\""
-    cp "$root/tests/compat/consumer.rs" src/main.rs
+    cp "$root/tests/checks/compat/consumer.rs" src/main.rs
     timeout 600 cargo run | sed 's/^/= from git: /'
     command_transfers git --locked --git "file://$root" --rev "$commit" aqueduct-cli
 

@@ -32,7 +32,7 @@ build_programs() {
     local library
     library=$("$1" build --bin aqueduct --example={echo,file_transfer,kv} \
         --message-format json-render-diagnostics | grep -o '[^"]*/libaqueduct-[0-9a-f]*\.rlib')
-    rustc --edition 2024 tests/compat/rpc.rs --extern "aqueduct=$library" -L target/debug/deps \
+    rustc --edition 2024 tests/checks/compat/rpc.rs --extern "aqueduct=$library" -L target/debug/deps \
         -o "$2/examples/rpc"
 }
 
@@ -40,7 +40,7 @@ build_programs() {
 need_programs() {
     local key
     old=$tools/releases/$release/debug new=$root/target/debug
-    key=$({ declare -f build_programs && cat tests/compat/rpc.rs; } | sha256sum)
+    key=$({ declare -f build_programs && cat tests/checks/compat/rpc.rs; } | sha256sum)
     if ! grep -qsxF "$key" "$old/stamp"; then
         build_programs released_cargo "$old"
         echo "$key" >"$old/stamp"
@@ -67,7 +67,7 @@ step_interop() {
     done
     # The kv example is the command's `kv`.
     for program in examples/{echo,file_transfer} aqueduct; do
-        python3 tests/compat/flags.py {"$old","$new"}/$program | sed "s|^|= $program: |"
+        python3 tests/checks/compat/flags.py {"$old","$new"}/$program | sed "s|^|= $program: |"
     done
     timeout 900 tests/shell/cli_interop.sh {"$old","$new"}/aqueduct | sed 's/^/= /'
 }
@@ -82,10 +82,10 @@ step_upgrade() {
 
 # Compiles the release's examples and the Rust blocks of its manual against this tree.
 step_released_programs() {
-    # This is as deep as tests/compat, so the paths in that manifest hold.
-    local copy=target/released blocks
+    # This is as deep as tests/checks/compat, so the paths in that manifest hold.
+    local copy=target/ci/released blocks
     rm -rf $copy
-    cp -r tests/compat $copy
+    cp -r tests/checks/compat $copy
     cp Cargo.lock $copy
     git archive $release README.md docs examples | tar -x -C $copy
     cd $copy

@@ -21,7 +21,8 @@ step_fuzz() {
 
 # Runs the suites that draw from seeds in turn, each time with a new set, until one fails.
 step_seeds() {
-    local suites=('--test transport '{sim,secure,congestion}:: '--test clusters sim' '--tests tests::')
+    local suites=('--test transport '{sim,secure}:: '--test rpc simulated::' '--test clusters sim'
+        '--tests tests::')
     local suite start spent=0 round=0 number command
     while ((spent < SEARCH_SECONDS)); do
         suite=${suites[round++ % ${#suites[@]}]} number=$SRANDOM

@@ -5,7 +5,7 @@ separate=(benches/linkem benches/measure benches/{etcd,path,peers,transports} fu
 
 step_format() {
     cargo fmt --all -- --check
-    for package in "${separate[@]}" examples/ecosystem tests/compat; do
+    for package in "${separate[@]}" examples/ecosystem tests/checks/compat; do
         cargo fmt --manifest-path "$package/Cargo.toml" -- --check
     done
 }

@@ -11,7 +11,7 @@
 //! 3. Otherwise a background thread or a tokio task drives it, and sleeps while it is idle. A
 //!    rescue thread replaces a task whose runtime does not run.
 //!
-//! Each module imports only those before it in this order, which `tests/tidy` enforces: [`sys`],
+//! Each module imports only those before it in this order, which `tests/checks/tidy` enforces: [`sys`],
 //! [`timers`], [`busy_poll`], [`waiters`], [`driver_lock`], [`udp`], [`tcp`], [`context`],
 //! [`accept_queue`], [`totals`], [`connection`], [`shard`], [`event_loop`], [`thread`], [`tokio`],
 //! [`wait`].

@@ -13,5 +13,5 @@ sed -i 's/tcp: TcpMode::Off,/tcp: TcpMode::Only,/' src/proto/config.rs
 grep -q 'tcp: TcpMode::Only,' src/proto/config.rs
 # The kernel's listener has the TCP port, so give aqueduct another.
 sed -i -E 's/\b(Listener::bind|Stream::connect)\(address\)/\1((address.ip(), address.port() - 10_000))/' \
-    tests/differential/sequence.rs
+    tests/api/differential/sequence.rs
 timeout 1500 cargo test --no-fail-fast --test={conformance,differential}

@@ -11,7 +11,7 @@ use aqueduct::sim::{Fate, Link, Loss, apps, seeds};
 use aqueduct::wire::{Body, Kind};
 use aqueduct_testkit::cases;
 
-use crate::scripts::runner;
+use crate::sim::scripts::runner;
 use crate::sim::{Pair, ms, secs};
 
 fn path() -> Link {

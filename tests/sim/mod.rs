@@ -4,13 +4,12 @@
 //! A failing test prints its seed. Replay it with `AQUEDUCT_SEED=<seed> cargo test --test
 //! transport <name>`. `AQUEDUCT_SCENARIOS=<count>` sets the number of random scenarios.
 
-mod calls;
 mod clocks;
 mod close;
 mod close_races;
+mod congestion;
 mod crowd;
 mod crowded_link;
-mod detect;
 mod determinism;
 mod ecn;
 mod failover;
@@ -32,6 +31,7 @@ mod reassembly;
 mod rebind;
 mod reorder;
 mod restart;
+mod scripts;
 mod send_limits;
 mod simulator;
 mod slow_readers;

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use crate::scripts::runner;
+use crate::sim::scripts::runner;
 use aqueduct_testkit::tier;
 
 /// Returns all permutations of `0..count`.

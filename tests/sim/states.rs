@@ -2,7 +2,7 @@
 //! receive window and with several ACK values. The expected results are adapted from RFC 9293
 //! s3.10.7, RFC 5961 and RFC 1337.
 
-use crate::scripts::runner;
+use crate::sim::scripts::runner;
 
 /// Each connection state, with the packet script that reaches it. The word `BOTH` in a script
 /// stands for the script in the constant [`BOTH`].

@@ -9,14 +9,11 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use std::{env, thread};
 
 mod address_change;
-mod calls;
-mod calls_close;
 mod cycles;
 #[cfg(target_os = "linux")]
 mod dead_peers;
 mod dead_routes;
 mod descriptors;
-mod detect;
 mod eviction;
 #[cfg(target_os = "linux")]
 mod failover;
@@ -25,7 +22,6 @@ mod fairness;
 mod flows;
 mod local_address;
 mod path_mtu;
-mod pools;
 #[cfg(target_os = "linux")]
 mod port_parity;
 mod process;

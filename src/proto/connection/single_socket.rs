@@ -1,6 +1,6 @@
 //! The calls with which a custom driver carries a connection over one UDP socket.
 //!
-//! Our own drivers use `drive` instead, which `tests/tidy` checks.
+//! Our own drivers use `drive` instead, which `tests/checks/tidy` checks.
 
 use super::{Connection, Eviction};
 use crate::time::Time;

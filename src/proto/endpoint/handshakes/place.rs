@@ -1,7 +1,7 @@
 //! What the endpoint knows of one handshake, and the memory that it charges for it.
 //!
 //! A TLS library does not report its allocations, so the charges are upper estimates for rustls.
-//! `tests/secure/memory/handshakes.rs` compares them with the heap.
+//! `tests/memory/secure/handshakes.rs` compares them with the heap.
 
 use std::time::Duration;
 

@@ -1,0 +1,186 @@
+//! Rules about what a source file may contain.
+
+use crate::assert_none;
+use crate::source::{files, implementation};
+
+const FILE_LINES_MAX: usize = 800;
+
+/// The only library files that read a clock.
+const CLOCKS: &[&str] = &["src/net/runtime/sys/clock.rs", "src/rpc/task_clock.rs"];
+
+/// Code whose output must depend only on its input: the protocol core, and the code that every
+/// replica executes.
+const DETERMINISTIC: &[&str] = &[
+    "src/proto",
+    "src/chain/history.rs",
+    "src/chain/machine.rs",
+    "src/chain/membership.rs",
+    "src/chain/replica.rs",
+    "src/chain/replica",
+    "src/chain/sessions.rs",
+    "src/chain/store.rs",
+    "src/chain/watchdog.rs",
+    "src/kv/answer.rs",
+    "src/kv/command.rs",
+    "src/kv/limits.rs",
+    "src/kv/session.rs",
+    "src/kv/snapshot.rs",
+    "src/kv/state.rs",
+    "src/kv/state",
+];
+
+/// The files of deterministic code that may use hash maps, because they seed the hasher and never
+/// iterate over a map.
+const HASH_MAPS: &[&str] = &[
+    "src/proto/endpoint/table.rs",
+    "src/proto/endpoint/time_wait.rs",
+];
+
+/// The only places where `unsafe` is allowed.
+const UNSAFE: &[&str] = &[
+    "benches/linkem/",
+    "src/cli/tunnel/stdio.rs",
+    "src/net/exit/hook.rs",
+    "src/net/exit/signals.rs",
+    "src/net/runtime/sys/socket/linux/mmsg.rs",
+];
+
+#[test]
+fn no_file_is_longer_than_the_limit() {
+    let mut sources = files("", ".rs");
+    sources.retain(|source| source.text.lines().count() > FILE_LINES_MAX);
+    let advice = format!("Split these files; the limit is {FILE_LINES_MAX} lines.");
+    assert_none(sources.into_iter().map(|source| source.name), &advice);
+}
+
+#[test]
+fn r15_only_allowlisted_files_read_the_clock_or_sleep() {
+    let mut found = Vec::new();
+    for source in files("src", ".rs") {
+        // The CLI is an application, so it may read the real clock as the examples do.
+        let is_cli = ["src/cli/", "src/tools/"]
+            .iter()
+            .any(|it| source.name.starts_with(it));
+        if !CLOCKS.contains(&source.name.as_str()) && !is_cli {
+            found.extend(source.find_code(&["Instant::now", "SystemTime::now", "thread::sleep"]));
+        }
+    }
+    for source in files("tests", ".rs") {
+        found.extend(source.find_code(&["thread::sleep"]));
+    }
+    assert_none(
+        found,
+        "Take the time as an argument, and wait for an event instead of sleeping.",
+    );
+}
+
+/// Workspace lints do not apply to packages outside the workspace, so this test checks the source
+/// text of all packages.
+#[test]
+fn no_code_is_unsafe_unfinished_or_ignored() {
+    let mut found = Vec::new();
+    for source in files("", ".rs") {
+        let mut patterns = vec!["todo!", "unimplemented!", "dbg!"];
+        // `.ci/full sweeps` runs the tests that are ignored for this reason.
+        let full_tier = "#[ignore = \"runs in the full tier\"]";
+        let ignored = source.find_code(&["#[ignore]"]);
+        if ignored.len() > source.text.matches(full_tier).count() {
+            found.extend(ignored);
+        }
+        if !UNSAFE.iter().any(|prefix| source.name.starts_with(prefix)) {
+            patterns.push("unsafe");
+        }
+        found.extend(source.find_code(&patterns));
+        found.extend(source.find_lines(|line| line.contains(concat!("// TO", "DO"))));
+    }
+    assert_none(found, "Finish this code in safe Rust, or delete it.");
+}
+
+#[test]
+fn deterministic_code_has_no_randomness_threads_or_sockets() {
+    let mut found = Vec::new();
+    for source in DETERMINISTIC.iter().copied().flat_map(implementation) {
+        let mut patterns = vec![
+            "UdpSocket",
+            "Mutex",
+            "RwLock",
+            "Condvar",
+            "OnceLock",
+            "LazyLock",
+            "RandomState",
+            "thread::spawn",
+            "getrandom::",
+            "mio::",
+            "nix::",
+            "quinn_udp::",
+            "socket2::",
+        ];
+        if !HASH_MAPS.contains(&source.name.as_str()) {
+            patterns.extend(["HashMap", "HashSet"]);
+        }
+        found.extend(source.find_code(&patterns));
+    }
+    assert_none(
+        found,
+        "Take seeds, time and datagrams as arguments, and use ordered maps.",
+    );
+}
+
+#[test]
+fn every_public_async_method_documents_cancel_safety() {
+    let found = implementation("src").flat_map(|source| {
+        let mut is_documented = false;
+        source.find_lines(|line| {
+            let line = line.trim_start();
+            let is_missing = line.starts_with("pub async fn") && !is_documented;
+            is_documented &= line.starts_with("///") || line.starts_with("#[");
+            is_documented |= line == "/// # Cancel safety";
+            is_missing
+        })
+    });
+    assert_none(found, "Add a `# Cancel safety` section.");
+}
+
+#[test]
+fn no_file_contains_machine_specific_paths() {
+    let mut paths = ["work/", "root/", "home/", "tmp/w"]
+        .map(|name| format!("/{name}"))
+        .to_vec();
+    paths.push(["C:", "Users"].join("\\"));
+    let is_local = |line: &str| paths.iter().any(|path| line.contains(path));
+    let found = files("", "")
+        .into_iter()
+        .flat_map(|file| file.find_lines(is_local));
+    assert_none(
+        found,
+        "Use a path relative to the repository, or take it as an argument.",
+    );
+}
+
+/// Cargo does not discover the targets in `tests/`, because that directory is a package root.
+#[test]
+fn every_integration_test_is_listed_in_manifest() {
+    let manifests = files("tests", "/Cargo.toml");
+    let manifest = |name: &str| manifests.iter().find(|manifest| manifest.name == name);
+    let mut missing = Vec::new();
+    for source in files("tests", ".rs") {
+        let path = &source.name["tests/".len()..];
+        let (directory, file) = path.rsplit_once('/').unwrap_or(("", path));
+        // Each file in these directories is a target, because they have no root module.
+        let is_target = file == "main.rs" || ["", "api", "memory"].contains(&directory);
+        if !is_target || manifest(&format!("tests/{directory}/Cargo.toml")).is_some() {
+            continue;
+        }
+        let mut entry = format!("path = \"{path}\"\n");
+        if source.text.contains("\nfn main()") {
+            entry += "harness = false\n";
+        }
+        if !manifest("tests/Cargo.toml").unwrap().text.contains(&entry) {
+            missing.push(entry);
+        }
+    }
+    assert_none(
+        missing,
+        "Add a [[test]] with these lines to tests/Cargo.toml.",
+    );
+}
