@@ -9,7 +9,6 @@ pub(super) mod batches;
 pub(super) mod credit;
 mod drops;
 pub(super) mod failover;
-mod gather;
 mod offload;
 pub(super) mod pool;
 mod reopen;

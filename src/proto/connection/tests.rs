@@ -16,7 +16,6 @@ mod packet_run;
 mod path_mtu;
 mod receive_limit;
 mod repair;
-mod scatter_gather;
 mod shutdown;
 mod transfer;
 

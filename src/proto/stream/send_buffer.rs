@@ -193,8 +193,7 @@ impl SendBuffer {
     ///
     /// # Panics
     /// If the range is not within `snd_una..end`.
-    #[inline(always)]
-    pub(crate) fn pieces(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
+    fn pieces(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
         assert!(
             self.snd_una <= range.start && range.start <= range.end && range.end <= self.end(),
             "{range:?} is not within {:?}..{:?}",

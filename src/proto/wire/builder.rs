@@ -285,28 +285,6 @@ impl<'b> PacketBuilder<'b> {
         self.len
     }
 
-    /// Like [`PacketBuilder::finish`], but for scatter-gather I/O. The `len` bytes of `payload` are
-    /// checksummed without being copied, and their space in the buffer is left untouched.
-    ///
-    /// # Panics
-    /// If the payload is longer than [`PacketBuilder::room`].
-    #[inline(always)]
-    pub fn finish_hollow<'p>(
-        mut self,
-        len: usize,
-        payload: impl Iterator<Item = &'p [u8]>,
-    ) -> usize {
-        debug_assert_eq!(self.len, self.header_len, "no payload may have been copied");
-        assert!(len <= self.room(), "the payload must fit the buffer");
-        self.payload_len = len;
-        let base = self.base();
-        let header = &mut self.buffer[..self.len];
-        header[..BASE_LEN].copy_from_slice(&base);
-        let checksum = integrity::checksum_of_parts(header, payload).to_be_bytes();
-        header[at::CHECKSUM..at::DCID].copy_from_slice(&checksum);
-        self.len + len
-    }
-
     /// Encodes the base header with a zero checksum.
     #[inline(always)]
     fn base(&self) -> [u8; BASE_LEN] {

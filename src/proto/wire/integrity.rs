@@ -34,14 +34,6 @@ pub(super) fn checksum_of_new(datagram: &[u8]) -> u32 {
     crc32fast::hash(datagram)
 }
 
-/// Like [`checksum_of_new`], for a payload that is stored separately from the header.
-pub(super) fn checksum_of_parts<'p>(header: &[u8], payload: impl Iterator<Item = &'p [u8]>) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(header);
-    payload.for_each(|piece| hasher.update(piece));
-    hasher.finalize()
-}
-
 /// Returns whether the checksum is correct. Returns false for a datagram shorter than a header.
 #[inline]
 pub fn is_intact(datagram: &[u8]) -> bool {

@@ -1,13 +1,9 @@
 //! Batches of outgoing datagrams, and the addresses and ECN marks that accompany datagrams.
 
-mod scatter_gather;
-
 use std::net::{IpAddr, SocketAddr};
-use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::Offset;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DATAGRAMS_MAX};
 
 /// An ECN codepoint other than Not-ECT (RFC 3168 s5).
@@ -95,10 +91,6 @@ pub struct Batch {
     segment: usize,
     count: usize,
     ended: bool,
-    /// Whether the driver supports scatter-gather sends.
-    can_gather: bool,
-    /// The stream range of a payload that was left in the send buffer instead of being copied here.
-    hollow: Option<Range<Offset>>,
     /// The datagrams are still plaintext, and must be encrypted.
     wants_seal: bool,
     /// The connection had nothing to send after these datagrams.
@@ -121,8 +113,6 @@ impl Batch {
             segment: 0,
             count: 0,
             ended: false,
-            can_gather: false,
-            hollow: None,
             wants_seal: false,
             is_last: false,
         }
@@ -131,7 +121,7 @@ impl Batch {
     /// Removes all datagrams, and keeps the buffer.
     pub fn clear(&mut self) {
         (self.used, self.segment, self.count, self.ended) = (0, 0, 0, false);
-        (self.hollow, self.wants_seal, self.is_last) = (None, false, false);
+        (self.wants_seal, self.is_last) = (false, false);
     }
 
     /// Returns the space for one more datagram of up to `max` bytes, or `None` if the batch is
@@ -191,8 +181,7 @@ impl Batch {
         self.bytes().chunks(self.segment.max(1)).last()
     }
 
-    /// Returns all datagrams as one slice. The payload of a [scatter-gather](Batch::hollow)
-    /// datagram is not valid until [`Batch::fill`] is called.
+    /// Returns all datagrams as one slice.
     #[inline]
     pub fn bytes(&self) -> &[u8] {
         &self.buffer[..self.used]

@@ -182,11 +182,6 @@ impl Socket {
         Ok(())
     }
 
-    /// Returns false, because this socket does not support scatter-gather sends.
-    pub(crate) fn gather(&self, _to: &Transmit, _slices: &[io::IoSlice<'_>]) -> bool {
-        false
-    }
-
     pub(super) fn watch(&mut self, registry: Registry, token: Token) {
         let mut inbox = self.inbox.lock();
         if !inbox.datagrams.is_empty() {

@@ -65,17 +65,8 @@ impl SharedConnection {
     }
 
     /// Sends a batch over TCP. Without a link, it is lost.
-    pub(super) fn send_on_link(
-        &self,
-        connection: &Connection,
-        carrier: Carrier,
-        to: &Transmit,
-        batch: &mut Batch,
-    ) {
+    pub(super) fn send_on_link(&self, carrier: Carrier, to: &Transmit, batch: &Batch) {
         if let Some(link) = self.context.links.toward(self.handle, carrier, to.to) {
-            if let Some((_, missing)) = batch.hollow() {
-                batch.fill(connection.payload(missing));
-            }
             link.send(batch);
         }
     }

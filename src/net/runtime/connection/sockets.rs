@@ -85,8 +85,6 @@ impl<'a> ConnectionSockets<'a> {
         self.effects
     }
 
-    /// If a scatter-gather datagram cannot be sent at once, its payload is copied into the batch,
-    /// which is then sent normally.
     #[inline(always)]
     fn send_on_socket(
         &mut self,
@@ -94,15 +92,6 @@ impl<'a> ConnectionSockets<'a> {
         to: &Transmit,
         batch: &mut Batch,
     ) -> Sent {
-        if let Some((header, missing)) = batch.hollow() {
-            if self
-                .udp
-                .gather(to, header, connection.payload(missing.clone()))
-            {
-                return Sent::All;
-            }
-            batch.fill(connection.payload(missing));
-        }
         match self.udp.send(self.now, to, batch) {
             udp::Sent::All => Sent::All,
             sent => self.on_unsent(connection, to, sent),
@@ -178,7 +167,7 @@ impl Sockets for ConnectionSockets<'_> {
             Carrier::Socket => return self.send_on_socket(connection, to, batch),
             Carrier::Spare => self.udp.send_on_trial(to, batch),
             Carrier::Link(_) | Carrier::Accepted => {
-                self.conn.send_on_link(connection, carrier, to, batch)
+                self.conn.send_on_link(carrier, to, batch)
             }
         }
         Sent::All

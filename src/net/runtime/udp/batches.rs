@@ -23,5 +23,5 @@ impl Batches {
 
 #[cold]
 fn allocate() -> Box<Batch> {
-    Box::new(Batch::gathered())
+    Box::default()
 }

@@ -285,20 +285,3 @@ fn closing_a_socket_clears_its_send_queue() {
     rig.udp.close(rig.poll.registry());
     assert!(lock(&rig.udp.send_queue).unsent.is_empty());
 }
-
-#[cfg(target_os = "linux")]
-#[test]
-fn scatter_gather_send_is_all_or_nothing() {
-    let rig = Rig::new(&[]);
-    let to = Transmit {
-        to: rig.peer.local_addr().unwrap(),
-        from_ip: None,
-        ecn: None,
-    };
-    assert!(!rig.udp.gather(&to, b"head", b"too many slices".chunks(1)));
-    assert!(rig.udp.gather(&to, b"head", b"payload".chunks(1)));
-    let mut buf = [0; 32];
-    let len = rig.peer.recv(&mut buf).unwrap();
-    assert_eq!(&buf[..len], b"headpayload");
-    assert!(rig.is_silent());
-}

@@ -11,15 +11,6 @@ use crate::time::Time;
 use crate::wire::{Batch, Flags, Kind, Offset, len_u64, range_len};
 
 impl Connection {
-    /// Returns the payload of a scatter-gather datagram ([`Batch::hollow`]) as slices of the send
-    /// buffer.
-    ///
-    /// # Panics
-    /// If the range is no longer buffered. Call this before the next input to the connection.
-    pub fn payload(&self, range: Range<Offset>) -> impl Iterator<Item = &[u8]> {
-        self.sender.buffer().pieces(range)
-    }
-
     /// Adds one DATA packet of at most `size` bytes to the batch. Returns false if the batch is
     /// full.
     pub(super) fn build_data(
@@ -30,7 +21,6 @@ impl Connection {
         batch: &mut Batch,
     ) -> bool {
         let is_last_of_batch = !batch.has_room_for_two(size);
-        let hollow_above = batch.hollow_above().filter(|_| !self.is_secure());
         let Some(room) = packet_space(size, batch) else {
             return false;
         };
@@ -63,19 +53,10 @@ impl Connection {
             retransmitted: is_retransmission,
         };
         packet.flags(flags);
-        let payload = range_len(&range);
-        let len = if hollow_above.is_some_and(|least| payload > least) {
-            let len = packet.finish_hollow(payload, self.sender.buffer().pieces(range.clone()));
-            batch.push_hollow(len, range.clone());
-            len
-        } else {
-            self.sender
-                .buffer()
-                .copy(range.clone(), packet.extend_payload(payload));
-            let len = packet.finish();
-            batch.push(len);
-            len
-        };
+        let payload = packet.extend_payload(range_len(&range));
+        self.sender.buffer().copy(range.clone(), payload);
+        let len = packet.finish();
+        batch.push(len);
         self.on_data_sent(now, len, range, flags);
         self.acks.on_data_sent(now);
         if with_ack {

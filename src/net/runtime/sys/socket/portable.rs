@@ -252,11 +252,6 @@ impl Socket {
         self.io
             .try_io(|| state.try_send((&self.io).into(), &message))
     }
-
-    /// Returns false, because this socket does not support scatter-gather sends.
-    pub(crate) fn gather(&self, _to: &Transmit, _slices: &[io::IoSlice<'_>]) -> bool {
-        false
-    }
 }
 
 impl Source for Socket {

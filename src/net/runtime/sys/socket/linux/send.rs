@@ -34,30 +34,25 @@ impl Socket {
         let Ok(segment) = u16::try_from(segment) else {
             return Err(SendFailure::Lost);
         };
-        self.send_slices(to, &[IoSlice::new(bytes)], batch.then_some(&segment))
+        self.send_marked(to, bytes, batch.then_some(&segment))
             .map_err(|errno| SendFailure::of(&errno.into(), batch))
-    }
-
-    /// Sends these slices as one datagram. Returns true on success.
-    pub(crate) fn gather(&self, to: &Transmit, slices: &[IoSlice<'_>]) -> bool {
-        self.send_slices(to, slices, None).is_ok()
     }
 
     /// Sends with the control messages that are needed for GSO, ECN and the source address.
     #[inline(always)]
-    fn send_slices(
+    fn send_marked(
         &self,
         to: &Transmit,
-        slices: &[IoSlice<'_>],
+        bytes: &[u8],
         segment: Option<&u16>,
     ) -> Result<(), Errno> {
         let ecn = ecn_bits(to.ecn);
         let tos = self.dscp | ecn;
         let own = (!self.had_successors()).then(|| self.marking.hold(ecn, || self.set_tos(tos)));
         let tos = (own.as_deref() != Some(&ecn)).then_some(tos);
-        match (slices, segment, tos, to.from_ip) {
-            ([bytes], None, None, None) => self.send_plain(&to.to, bytes),
-            _ => self.send_with_control(to, slices, segment, tos),
+        match (segment, tos, to.from_ip) {
+            (None, None, None) => self.send_plain(&to.to, bytes),
+            _ => self.send_with_control(to, bytes, segment, tos),
         }
     }
 
@@ -65,7 +60,7 @@ impl Socket {
     fn send_with_control(
         &self,
         to: &Transmit,
-        slices: &[IoSlice<'_>],
+        bytes: &[u8],
         segment: Option<&u16>,
         tos: Option<u8>,
     ) -> Result<(), Errno> {
@@ -80,7 +75,7 @@ impl Socket {
         }
         let source = to.from_ip.map(PacketInfo::new);
         cmsgs[2] = source.as_ref().map(PacketInfo::cmsg);
-        self.send_message(&to.to, slices, cmsgs)
+        self.send_message(&to.to, &[IoSlice::new(bytes)], cmsgs)
     }
 
     /// Sets the socket's default TOS byte. Returns true on success.
