@@ -1,17 +1,12 @@
 //! [`StreamError`], and conversions from internal errors to `io::Error`.
 
-mod alerts;
-
-use std::fmt;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::net::SocketAddr;
 
 use aqueduct_proto::config::ConfigError;
 use aqueduct_proto::connection::{ReadError, WriteError};
-use aqueduct_proto::error::{CloseReason, SecureError};
+use aqueduct_proto::error::{CloseReason, SecureError, TlsAlert};
 
-use self::alerts::ALERTS;
 use crate::runtime::{Blocked, ConnectionRef, Shard};
 
 /// The details of a stream's `io::Error`, available through `get_ref`.
@@ -29,16 +24,19 @@ use crate::runtime::{Blocked, ConnectionRef, Shard};
 /// assert!(cause.expect("typed").to_string().contains(&free.to_string()));
 /// # Ok::<(), std::io::Error>(())
 /// ```
-#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StreamError {
     /// The connection could not be opened, or failed later.
-    #[error("connection to {peer} failed: {}", self.alert().map_or_else(|| reason.clone(), CloseReason::Secure))]
+    #[error("connection to {peer} failed: {}", most_specific(reason, *alert))]
     Failed {
         /// The peer's address.
         peer: SocketAddr,
         /// The cause of the failure.
         reason: CloseReason,
+        /// The TLS alert with which the peer ended the handshake. It tells the causes of
+        /// [`SecureError::NotAllowed`] apart.
+        alert: Option<TlsAlert>,
     },
     /// A write followed a shutdown or the end of the connection.
     #[error("cannot write to {peer}: the stream is shut down or closed")]
@@ -70,74 +68,40 @@ impl StreamError {
             StreamError::Undelivered { .. } => io::ErrorKind::TimedOut,
         }
     }
-
-    /// Returns the key of this error in [`ALERTS`], if a TLS alert can have caused it.
-    fn alert_key(&self) -> Option<u64> {
-        let StreamError::Failed {
-            peer,
-            reason: CloseReason::Secure(error),
-        } = self
-        else {
-            return None;
-        };
-        let identity = (
-            std::ptr::from_ref(self),
-            peer,
-            std::mem::discriminant(error),
-        );
-        Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(identity))
-    }
-
-    fn alert(&self) -> Option<SecureError> {
-        ALERTS.get(self.alert_key()?).map(SecureError::Alert)
-    }
-
-    /// Wraps this error. `alert` is called only for an error of secure mode.
-    fn into_io(self, alert: impl FnOnce() -> Option<u8>) -> io::Error {
-        let (kind, boxed) = (self.kind(), Box::new(self));
-        if let Some(key) = boxed.alert_key() {
-            ALERTS.set(key, alert());
-        }
-        io::Error::new(kind, boxed as Box<dyn std::error::Error + Send + Sync>)
-    }
 }
 
-/// Also prints the TLS alert, because users see this form after `unwrap` or when `main` fails.
-impl fmt::Debug for StreamError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, peer) = match self {
-            StreamError::Failed { peer, .. } => ("Failed", peer),
-            StreamError::WriteClosed { peer } => ("WriteClosed", peer),
-            StreamError::NotConnected { peer } => ("NotConnected", peer),
-            StreamError::Undelivered { peer } => ("Undelivered", peer),
-        };
-        let mut fields = f.debug_struct(name);
-        fields.field("peer", peer);
-        if let StreamError::Failed { reason, .. } = self {
-            fields.field("reason", reason);
-        }
-        if let Some(alert) = self.alert() {
-            fields.field("alert", &alert.to_string());
-        }
-        fields.finish()
+/// Returns the alert as a reason if there is one, because its message says more.
+fn most_specific(reason: &CloseReason, alert: Option<TlsAlert>) -> CloseReason {
+    match alert {
+        Some(TlsAlert(number)) => CloseReason::Secure(SecureError::Alert(number)),
+        None => reason.clone(),
     }
 }
 
 impl From<StreamError> for io::Error {
     fn from(error: StreamError) -> Self {
-        error.into_io(|| None)
+        io::Error::new(error.kind(), error)
     }
 }
 
 /// Returns the error for a connection that failed. The caller must not hold its lock.
 pub(super) fn failed(conn: &ConnectionRef, reason: CloseReason) -> io::Error {
-    let (peer, alert) = (conn.peer, || conn.lock().connection().peer_alert());
-    StreamError::Failed { peer, reason }.into_io(alert)
+    let is_tls = matches!(reason, CloseReason::Secure(_));
+    let alert = is_tls.then(|| conn.lock().connection().peer_alert());
+    io::Error::from(StreamError::Failed {
+        peer: conn.peer,
+        reason,
+        alert: alert.flatten(),
+    })
 }
 
 /// Returns the error for a handle whose event loop is out of reach.
 fn unusable(peer: SocketAddr, reason: CloseReason) -> io::Error {
-    StreamError::Failed { peer, reason }.into()
+    io::Error::from(StreamError::Failed {
+        peer,
+        reason,
+        alert: None,
+    })
 }
 
 /// Fails in a forked child, which must not use its parent's sockets.

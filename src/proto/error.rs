@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::alert::TlsAlert;
+
 /// The code in a RST packet (docs/spec/WIRE.md, "RST").
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ResetCode(u16);
@@ -125,7 +127,7 @@ pub enum SecureError {
     #[error("the TLS handshake timed out")]
     TimedOut,
     /// The peer ended the handshake with this TLS alert (RFC 8446 s6).
-    #[error("the peer ended the TLS handshake with alert {}", alert::Described(*.0))]
+    #[error("the peer ended the TLS handshake with alert {}", TlsAlert(*.0))]
     Alert(u8),
     /// Any other failure.
     #[error("secure mode failed: {0}")]

@@ -41,8 +41,9 @@ fn check(error: &io::Error, (_, name, expected): &Case) {
     assert_eq!(error.to_string().matches(name).count(), 1, "{error}");
     assert!(format!("{error:?}").contains(name), "{error:?}");
     assert_eq!(error.kind(), expected.kind());
-    let Some(StreamError::Failed { peer: _, reason }) = error.get_ref().unwrap().downcast_ref()
-    else {
+    let cause: &StreamError = error.get_ref().unwrap().downcast_ref().unwrap();
+    assert_eq!(cause.clone().to_string(), error.to_string());
+    let StreamError::Failed { reason, .. } = cause else {
         panic!("{error:?}");
     };
     assert_eq!(*reason, CloseReason::Secure(expected.clone()));

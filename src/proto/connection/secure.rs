@@ -84,8 +84,8 @@ impl Connection {
 
     /// Returns the TLS alert (RFC 8446 s6) with which the peer ended the handshake. It tells the
     /// causes of [`SecureError::NotAllowed`] apart.
-    pub fn peer_alert(&self) -> Option<u8> {
-        self.secure.as_ref()?.peer_alert
+    pub fn peer_alert(&self) -> Option<crate::error::TlsAlert> {
+        self.secure.as_ref()?.peer_alert.map(crate::error::TlsAlert)
     }
 
     /// Authenticates and decrypts one datagram in place. Returns true if it is authentic and not a

@@ -2,10 +2,19 @@
 
 use std::fmt;
 
-/// Displays an alert from the peer with its number, and its name and cause where they are known.
-pub(super) struct Described(pub(super) u8);
+/// The number of a TLS alert from the peer (RFC 8446 s6). It is displayed with its name and usual
+/// cause, where they are known.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct TlsAlert(pub u8);
 
-impl fmt::Display for Described {
+/// Prints the name too, because users see this form after `unwrap` or when `main` fails.
+impl fmt::Debug for TlsAlert {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for TlsAlert {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)?;
         name(self.0).map_or(Ok(()), |name| write!(f, " ({name})"))?;

@@ -166,9 +166,7 @@ impl Sockets for ConnectionSockets<'_> {
         match carrier {
             Carrier::Socket => return self.send_on_socket(connection, to, batch),
             Carrier::Spare => self.udp.send_on_trial(to, batch),
-            Carrier::Link(_) | Carrier::Accepted => {
-                self.conn.send_on_link(carrier, to, batch)
-            }
+            Carrier::Link(_) | Carrier::Accepted => self.conn.send_on_link(carrier, to, batch),
         }
         Sent::All
     }

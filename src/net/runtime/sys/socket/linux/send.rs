@@ -40,12 +40,7 @@ impl Socket {
 
     /// Sends with the control messages that are needed for GSO, ECN and the source address.
     #[inline(always)]
-    fn send_marked(
-        &self,
-        to: &Transmit,
-        bytes: &[u8],
-        segment: Option<&u16>,
-    ) -> Result<(), Errno> {
+    fn send_marked(&self, to: &Transmit, bytes: &[u8], segment: Option<&u16>) -> Result<(), Errno> {
         let ecn = ecn_bits(to.ecn);
         let tos = self.dscp | ecn;
         let own = (!self.had_successors()).then(|| self.marking.hold(ecn, || self.set_tos(tos)));
