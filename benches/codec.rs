@@ -72,8 +72,8 @@ fn read(c: &mut Criterion) {
         let mut buffer = [0; DATAGRAM];
         let len = write_data(&mut buffer, ack.as_ref(), &payload);
         assert_eq!(len, DATAGRAM);
-        group.bench_function(format!("glance {name}"), |b| {
-            b.iter(|| black_box(&wire::glance(black_box(&buffer))).is_ok());
+        group.bench_function(format!("peek {name}"), |b| {
+            b.iter(|| black_box(&wire::peek(black_box(&buffer))).is_ok());
         });
         group.bench_function(format!("decode {name}"), |b| {
             b.iter(|| black_box(&wire::decode(black_box(&buffer))).is_ok());

@@ -10,7 +10,7 @@ use aqueduct::endpoint::{Endpoint, Handle, Listening};
 use aqueduct::time::Time;
 use aqueduct::wire::{Batch, Meta, Slab, Transport};
 use aqueduct_proto::internal::{
-    Buffer, Datagrams, Destination, Handshakes, OneSocket, Origin, Room, flush,
+    Buffer, Destination, Handshakes, OneSocket, Origin, Received, Room, flush,
 };
 
 /// The largest UDP payload over IPv4 on Ethernet.
@@ -133,7 +133,7 @@ impl Host {
             to_ip: None,
             ecn: None,
         };
-        let mut datagrams = Datagrams::new(
+        let mut datagrams = Received::new(
             Buffer::Slab(&mut self.slab, len),
             batch.segment_size(),
             &meta,

@@ -17,7 +17,7 @@ use aqueduct::wire::{
     self, AckFields, Batch, ConnectionId, Flags, Kind, Meta, Offset, Opening, Options,
     PacketBuilder, PacketNumber, TruncatedNumber, Window, integrity,
 };
-use aqueduct_proto::internal::{Buffer, Datagrams, OneSocket, Room, flush};
+use aqueduct_proto::internal::{Buffer, OneSocket, Received, Room, flush};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 
@@ -228,7 +228,7 @@ impl Driver {
             to_ip: None,
             ecn: None,
         };
-        let mut datagrams = Datagrams::new(Buffer::Bytes(&mut bytes), stride, &meta);
+        let mut datagrams = Received::new(Buffer::Bytes(&mut bytes), stride, &meta);
         while datagrams.advance().is_some() {
             datagrams.deliver(
                 &mut self.endpoint,
@@ -279,7 +279,7 @@ fn next(datagram: &[u8]) -> Vec<u8> {
 }
 
 fn correct_checksum(datagram: &mut [u8]) {
-    if wire::glance(datagram).is_ok() {
+    if wire::peek(datagram).is_ok() {
         let sum = integrity::checksum(datagram);
         datagram[4..8].copy_from_slice(&sum.to_be_bytes());
     }

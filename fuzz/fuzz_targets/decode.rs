@@ -20,17 +20,17 @@ fuzz_target!(|bytes: &[u8]| {
 fn read(datagram: &[u8]) {
     let _ = integrity::is_intact(datagram);
     let quoted = wire::quoted(datagram);
-    let glance = wire::glance(datagram);
+    let header = wire::peek(datagram);
     let packet = match wire::decode(datagram) {
         Ok(packet) => packet,
         Err(error) => {
             // The header peek may fail only with the same error as the full decode.
-            assert!(glance.is_ok() || glance == Err(error));
+            assert!(header.is_ok() || header == Err(error));
             return;
         }
     };
-    let glance = glance.expect("a decodable packet passes the header peek");
-    assert_eq!((glance.kind, glance.dcid), (packet.kind(), packet.dcid));
+    let header = header.expect("a decodable packet passes the header peek");
+    assert_eq!((header.kind, header.dcid), (packet.kind(), packet.dcid));
     assert_eq!(quoted, Some((packet.kind(), packet.dcid, packet.pn)));
     if let Some(ack) = packet.ack {
         assert!(u64::from(ack.fields.unread) <= ack.fields.ack_offset.get());

@@ -87,7 +87,7 @@ pub use close::Linger;
 pub use datagrams::DatagramError;
 #[doc(hidden)]
 pub use event::Readiness;
-pub use event::{Event, Farewell, LastAck};
+pub use event::{CloseRecord, Event, LastAck};
 pub use memory::stall::Eviction;
 pub use packed::Packed;
 pub(crate) use path_metrics::PathMetrics;

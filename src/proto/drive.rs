@@ -1,7 +1,7 @@
 //! The sequence in which every driver calls the core (docs/ARCHITECTURE.md, "Drivers").
 //!
 //! ```text
-//! socket --> Datagrams::route --> Datagrams::deliver --> flush --> Sockets::send
+//! socket --> Received::route --> Received::deliver --> flush --> Sockets::send
 //!            (endpoint)           (connection)             |
 //!                                                          +--> News::apply (endpoint)
 //! ```
@@ -16,5 +16,5 @@ mod sockets;
 
 pub use self::flush::{Flushed, flush, poll_probe};
 pub use self::news::News;
-pub use self::receive::{Buffer, Datagrams, Delivered, Destination};
-pub use self::sockets::{OneSocket, Room, Sent, Sockets};
+pub use self::receive::{Buffer, Delivery, Destination, Received};
+pub use self::sockets::{OneSocket, Room, SendOutcome, Sockets};

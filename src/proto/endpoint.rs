@@ -66,7 +66,7 @@ use self::stateless::{ReplyLimiter, is_unicast};
 use self::table::{CreatedBy, Entry, KeyedHasher, Table};
 use self::time_wait::{Spent, TimeWait};
 use crate::config::{Config, EndpointConfig};
-use crate::connection::{ActiveOpen, Budget, Connection, Farewell, PassiveOpen};
+use crate::connection::{ActiveOpen, Budget, CloseRecord, Connection, PassiveOpen};
 use crate::limits::SPENT_MAX;
 use crate::time::Time;
 use crate::wire::{
@@ -515,8 +515,8 @@ impl Endpoint {
         self.handshakes.on_opened(handle);
     }
 
-    /// Removes a connection that has ended. Adds a TIME_WAIT entry if `farewell` asks for one.
-    pub fn remove(&mut self, now: Time, handle: Handle, farewell: Farewell) {
+    /// Removes a connection that has ended. Adds a TIME_WAIT entry if `record` asks for one.
+    pub fn remove(&mut self, now: Time, handle: Handle, record: CloseRecord) {
         let Some(entry) = self.table.remove(handle) else {
             return;
         };
@@ -532,7 +532,7 @@ impl Endpoint {
                 self.spent.insert(now, entry.cid);
             }
         }
-        if let Farewell::TimeWait(last) = farewell {
+        if let CloseRecord::TimeWait(last) = record {
             self.time_wait.insert(now, entry.cid, &last);
         }
     }

@@ -4,7 +4,7 @@ mod host;
 
 pub use self::host::config_for_host;
 pub use crate::drive::{
-    Buffer, Datagrams, Delivered, Destination, Flushed, News, OneSocket, Room, Sent, Sockets,
+    Buffer, Delivery, Destination, Flushed, News, OneSocket, Received, Room, SendOutcome, Sockets,
     flush, poll_probe,
 };
 pub use crate::endpoint::handshakes::{Handshakes, SignedFlight};

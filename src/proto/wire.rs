@@ -54,13 +54,13 @@ mod transmit;
 pub(crate) use ack::Clock;
 pub use ack::{AckBlock, AckFields, AckRanges, EcnCounts, InvalidAck};
 pub use builder::PacketBuilder;
-pub use decode::{Glance, decode, glance, quoted};
+pub use decode::{PeekedHeader, decode, peek, quoted};
 pub(crate) use decode::{decode_data, payload};
 pub use handshake::{Opening, Options};
 pub(crate) use layout::BASE_LEN;
 pub use layout::Kind;
 pub use packet::{Body, Data, Flags, Packet, PathMessage, ProbeKind, VERSION};
-pub use packet_run::{PlainData, Succession};
+pub use packet_run::{PacketRun, PlainData};
 pub use reader::{DecodeError, ForeignSyn};
 pub use sealed::is_sealed;
 pub use seq::{

@@ -84,7 +84,7 @@ impl Sim {
         ecn: Option<Ecn>,
         bytes: &mut [u8],
     ) {
-        self.is_reset = wire::glance(bytes).is_ok_and(|glance| glance.kind == Kind::Rst);
+        self.is_reset = wire::peek(bytes).is_ok_and(|header| header.kind == Kind::Rst);
         if let Some(key) = self.receive_one(host, (ends.0, Via::Udp(ends.1)), ecn, bytes) {
             self.flush(key);
         }
@@ -96,12 +96,12 @@ impl Sim {
     /// Evicts stalled connections while the host is out of buffer memory.
     fn evict_stalled(&mut self, host: HostId) {
         let now = self.clock(host);
-        while let Some((handle, eviction)) = self.hosts[host.0].endpoint.poll_eviction_at(now) {
+        while let Some((handle, eviction)) = self.hosts[host.0].endpoint.poll_eviction(now) {
             let Some(key) = self.hosts[host.0].connection(handle) else {
                 continue;
             };
             let connection = self.connections[key].connection.as_mut();
-            if connection.is_some_and(|it| it.evict_with(eviction)) {
+            if connection.is_some_and(|it| it.evict(eviction)) {
                 self.flush(key);
             }
         }

@@ -58,9 +58,9 @@ impl Server {
     /// Handles a datagram, performs any pending evictions, and returns the replies to the datagram.
     pub(crate) fn receive(&mut self, from: SocketAddr, datagram: &[u8]) -> Vec<Vec<u8>> {
         let out = self.dispatch(from, datagram);
-        while let Some((handle, eviction)) = self.endpoint.poll_eviction_at(self.now) {
+        while let Some((handle, eviction)) = self.endpoint.poll_eviction(self.now) {
             let connection = self.connections.get_mut(&handle);
-            if connection.is_some_and(|it| it.evict_with(eviction)) {
+            if connection.is_some_and(|it| it.evict(eviction)) {
                 let packets = self.drain(handle);
                 self.evicted.push((handle, packets));
             }

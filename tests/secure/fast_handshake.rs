@@ -185,19 +185,16 @@ fn a_flight_from_an_earlier_cookie_epoch_is_ignored() {
                 period * 2 - Duration::from_nanos(elapsed.try_into().unwrap()) - before_change,
             );
             let mut has_lost = false;
-            path.sim
-                .filter(
-                    path.server,
-                    path.client,
-                    move |passing| match wire::glance(passing.bytes).unwrap().kind {
-                        _ if has_lost => Fate::Pass,
-                        Kind::SynAck => {
-                            has_lost = true;
-                            Fate::Drop
-                        }
-                        _ => Fate::Delay(delay),
-                    },
-                );
+            path.sim.filter(path.server, path.client, move |passing| {
+                match wire::peek(passing.bytes).unwrap().kind {
+                    _ if has_lost => Fate::Pass,
+                    Kind::SynAck => {
+                        has_lost = true;
+                        Fate::Drop
+                    }
+                    _ => Fate::Delay(delay),
+                }
+            });
             let key = path.start(configs.clone(), 100);
             path.assert_delivers(key, 100);
         }
@@ -226,7 +223,7 @@ fn successive_connections(loss: f64, fec: bool, count: usize) -> (Vec<Duration>,
     });
     let mut times = Vec::from_iter(times);
     times.sort();
-    let is_syn = |it: &&Vec<u8>| wire::glance(it).is_ok_and(|it| it.kind == Kind::Syn);
+    let is_syn = |it: &&Vec<u8>| wire::peek(it).is_ok_and(|it| it.kind == Kind::Syn);
     let syns = sent.borrow().iter().filter(is_syn).count();
     (times, syns)
 }

@@ -223,7 +223,7 @@ fn a_batch_of_cleartext_data_is_counted_as_rejected() {
         packet.payload(b"8 bytes.");
         packet.finish();
     }
-    let packets = wire::Succession::after(&batch[..40], &batch[40..]).unwrap();
+    let packets = wire::PacketRun::after(&batch[..40], &batch[40..]).unwrap();
     let meta = wire::Meta {
         from: path.sim.address(path.server),
         to_ip: None,
@@ -231,7 +231,7 @@ fn a_batch_of_cleartext_data_is_counted_as_rejected() {
     };
     let rejected = path.sim.with(key, |io| {
         let (now, before) = (io.now(), io.info().packets_rejected);
-        io.connection().handle_succession(now, &meta, &packets);
+        io.connection().handle_packet_run(now, &meta, &packets);
         io.info().packets_rejected - before
     });
     assert_eq!(rejected, Some(3));

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aqueduct_proto::connection::Eviction;
-use aqueduct_proto::internal::{Datagrams, Handshakes};
+use aqueduct_proto::internal::{Handshakes, Received};
 use aqueduct_proto::time::Time;
 
 use self::routes::{Routes, Via};
@@ -344,7 +344,7 @@ impl<'a> EventLoop<'a> {
                 continue;
             }
             self.state.receiver.select(index);
-            routes.deliver(&mut Datagrams::new(
+            routes.deliver(&mut Received::new(
                 self.state.receiver.buffer(batch.len),
                 batch.stride,
                 &batch.meta,
@@ -358,7 +358,7 @@ impl<'a> EventLoop<'a> {
     /// Aborts the connections that the endpoint has evicted, and schedules its deferred handshakes.
     #[inline]
     fn serve_endpoint(&mut self, state: &mut ShardState, now: Time) {
-        while let Some((handle, eviction)) = state.endpoint.poll_eviction_at(now) {
+        while let Some((handle, eviction)) = state.endpoint.poll_eviction(now) {
             if let Some(conn) = state.conn(handle) {
                 self.evict_one(conn, eviction, now);
             }
@@ -372,7 +372,7 @@ impl<'a> EventLoop<'a> {
     fn evict_one(&mut self, conn: &Arc<SharedConnection>, eviction: Eviction, now: Time) {
         let mut held = conn.lock();
         let was_open = held.connection().is_open();
-        if !held.connection().evict_with(eviction) {
+        if !held.connection().evict(eviction) {
             return;
         }
         if was_open {

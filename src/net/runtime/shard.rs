@@ -27,7 +27,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use aqueduct_proto::connection::{Connection, Farewell};
+use aqueduct_proto::connection::{CloseRecord, Connection};
 use aqueduct_proto::endpoint::{self, ConnectError, Handle, Listening};
 use aqueduct_proto::error::ResetCode;
 use aqueduct_proto::internal::{Handshakes, Peers};
@@ -214,8 +214,8 @@ impl Shard {
         let orphan = self.context.has_ended();
         if orphan {
             // The loop has ended, so nothing else would remove the connection.
-            state.endpoint.remove(now, conn.handle, Farewell::Spent);
-            state.remove(now, &conn, Farewell::Spent);
+            state.endpoint.remove(now, conn.handle, CloseRecord::Spent);
+            state.remove(now, &conn, CloseRecord::Spent);
             self.abandon(state, udp);
             conn.orphan();
         } else {
@@ -279,9 +279,9 @@ impl Shard {
             let (endpoint, origin) = (&mut state.endpoint, peers::origin(conn));
             conn.inspect(|it| news.apply(now, endpoint, (conn.handle, it.connection()), origin));
         }
-        if let Some(farewell) = outcome.news.as_ref().and_then(|it| it.closed) {
+        if let Some(record) = outcome.news.as_ref().and_then(|it| it.closed) {
             self.context.timers().remove(conn.handle);
-            state.remove(now, conn, farewell);
+            state.remove(now, conn, record);
             if state.live == 0 && !state.owned && !conn.udp().single {
                 self.retire(&mut state);
             }
@@ -551,16 +551,16 @@ impl ShardState {
         conn
     }
 
-    fn remove(&mut self, now: Time, conn: &SharedConnection, farewell: Farewell) {
+    fn remove(&mut self, now: Time, conn: &SharedConnection, record: CloseRecord) {
         if self.conn(conn.handle).is_none() {
             return;
         }
         self.connections[slot_index(conn.handle)] = None;
         self.live -= 1;
         conn.record_close(&self.history);
-        let time_wait_end = match farewell {
-            Farewell::TimeWait(last) => now + last.three_pto,
-            Farewell::Spent => now,
+        let time_wait_end = match record {
+            CloseRecord::TimeWait(last) => now + last.three_pto,
+            CloseRecord::Spent => now,
         };
         self.time_wait_end = self.time_wait_end.max(time_wait_end);
         self.sharing.on_close(now, conn, time_wait_end);

@@ -21,7 +21,7 @@ use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::limits::{COOKIE_LIFE, TCP_PENDING_LIFE, TCP_PENDING_MAX};
 use aqueduct_proto::time::Time;
 
-pub(crate) use self::link::Link;
+pub(crate) use self::link::TcpLink;
 use super::sys::process::descriptor_limit;
 use super::sys::tcp::TcpSocket;
 use super::sys::{Mutex, Registry, Token, lock};
@@ -43,7 +43,7 @@ pub(crate) struct Links {
 #[derive(Debug, Default)]
 struct Table {
     entries: BTreeMap<Token, Entry>,
-    owned: BTreeMap<Handle, Vec<Arc<Link>>>,
+    owned: BTreeMap<Handle, Vec<Arc<TcpLink>>>,
     /// The pending links, by the time at which they close.
     pending: BTreeSet<(Time, Token)>,
     /// The links of TLS handshakes, oldest first.
@@ -55,7 +55,7 @@ struct Table {
 
 #[derive(Debug)]
 struct Entry {
-    link: Arc<Link>,
+    link: Arc<TcpLink>,
     role: Role,
     opened_at: Time,
     /// Held while the link is a spare socket of a stream that still uses UDP.
@@ -93,7 +93,7 @@ impl Links {
         permit: Option<Permit>,
     ) -> io::Result<()> {
         let mut table = lock(&self.table);
-        let link = Link::outgoing(table.next_token(), socket, remote, id);
+        let link = TcpLink::outgoing(table.next_token(), socket, remote, id);
         table.insert(registry, link, (Role::Owned(owner), Time::ZERO), permit)
     }
 
@@ -105,7 +105,7 @@ impl Links {
         since: Time,
     ) -> io::Result<()> {
         let mut table = lock(&self.table);
-        let link = Link::accepted(table.next_token(), socket, remote)?;
+        let link = TcpLink::accepted(table.next_token(), socket, remote)?;
         let close_at = since + TCP_PENDING_LIFE;
         table.insert(registry, link, (Role::Pending { close_at }, since), None)
     }
@@ -120,7 +120,7 @@ impl Links {
     }
 
     /// Returns the link with this token, and its connection.
-    pub(crate) fn get(&self, token: Token) -> Option<(Arc<Link>, Option<Handle>)> {
+    pub(crate) fn get(&self, token: Token) -> Option<(Arc<TcpLink>, Option<Handle>)> {
         let table = lock(&self.table);
         let entry = table.entries.get(&token)?;
         Some((entry.link.clone(), entry.role.owner()))
@@ -132,7 +132,7 @@ impl Links {
         owner: Handle,
         carrier: Carrier,
         remote: SocketAddr,
-    ) -> Option<Arc<Link>> {
+    ) -> Option<Arc<TcpLink>> {
         let table = lock(&self.table);
         let mut links = table.owned.get(&owner)?.iter().rev();
         links
@@ -229,7 +229,7 @@ impl Links {
     }
 
     /// Removes a pending link, so that another shard can take its socket and its age.
-    pub(crate) fn take(&self, token: Token) -> Option<(Arc<Link>, Time)> {
+    pub(crate) fn take(&self, token: Token) -> Option<(Arc<TcpLink>, Time)> {
         let entry = lock(&self.table).remove(token)?;
         Some((entry.link, entry.opened_at))
     }
@@ -289,7 +289,7 @@ impl Table {
     fn insert(
         &mut self,
         registry: &Registry,
-        link: Link,
+        link: TcpLink,
         (role, opened_at): (Role, Time),
         permit: Option<Permit>,
     ) -> io::Result<()> {

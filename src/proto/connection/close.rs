@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::handshake::Handshake;
 use super::lifecycle::FinOrder;
-use super::{Absence, Connection, Farewell, LastAck, Phase};
+use super::{Absence, CloseRecord, Connection, LastAck, Phase};
 use crate::error::{CloseReason, ResetCode};
 use crate::limits::{FIN_WAIT_2_LIFE, RST_AHEAD_MAX};
 use crate::stream::{SendHalf, Truncation};
@@ -89,7 +89,7 @@ impl Connection {
         self.recovery.clear();
         self.timers.stop_all();
         self.pending.rare().failed = Some(reason);
-        self.pending.rare().closed = Some(Farewell::Spent);
+        self.pending.rare().closed = Some(CloseRecord::Spent);
     }
 
     /// Resets the connection immediately. Codes below [`ResetCode::APPLICATION`] are reserved for
@@ -206,14 +206,14 @@ impl Connection {
         self.recovery.count_final_losses(self.latest);
         self.recovery.clear();
         self.pending.delivered = true;
-        let farewell = match self.fin_order {
-            FinOrder::OursFirst => Farewell::TimeWait(self.last_ack()),
-            FinOrder::TheirsFirst | FinOrder::None => Farewell::Spent,
+        let record = match self.fin_order {
+            FinOrder::OursFirst => CloseRecord::TimeWait(self.last_ack()),
+            FinOrder::TheirsFirst | FinOrder::None => CloseRecord::Spent,
         };
-        if self.is_secure() && farewell != Farewell::Spent {
+        if self.is_secure() && record != CloseRecord::Spent {
             self.prepare_sealed_ack();
         }
-        self.pending.rare().closed = Some(farewell);
+        self.pending.rare().closed = Some(record);
     }
 
     /// Returns the ACK that the TIME_WAIT entry sends if the peer retransmits its FIN.
@@ -237,7 +237,7 @@ impl Connection {
         self.phase = Phase::Closed;
         self.timers.stop_all();
         self.recovery.clear();
-        self.pending.rare().closed = Some(Farewell::Spent);
+        self.pending.rare().closed = Some(CloseRecord::Spent);
     }
 }
 

@@ -30,12 +30,12 @@ pub enum Event {
     Stalled(Time),
     /// The connection will send and receive no more packets. Remove it with
     /// [`crate::endpoint::Endpoint::remove`]. Received data stays readable.
-    Closed(Farewell),
+    Closed(CloseRecord),
 }
 
 /// The record that an endpoint keeps of a closed connection, such as its TIME_WAIT state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Farewell {
+pub enum CloseRecord {
     /// This side closed first, so the endpoint acknowledges the peer's late packets for 2 MSL
     /// (docs/spec/WIRE.md, TIME_WAIT).
     TimeWait(LastAck),
@@ -80,7 +80,7 @@ pub(super) struct RareEvents {
     pub opened: Option<ConnectionId>,
     pub failed: Option<CloseReason>,
     pub stalled: Option<Time>,
-    pub closed: Option<Farewell>,
+    pub closed: Option<CloseRecord>,
 }
 
 /// The events `Readable`, `Writable` and `Delivered`, which nearly every packet causes.

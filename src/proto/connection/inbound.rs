@@ -53,17 +53,17 @@ enum AckDue {
 }
 
 impl Connection {
-    /// Starts a receive (GRO) batch. Until [`Connection::end_train`], all packets must lie within
+    /// Starts a receive (GRO) batch. Until [`Connection::end_receive_batch`], all packets must lie within
     /// the first `len` bytes of `slab`. The connection may then keep references into `slab` instead
     /// of copying their data.
     #[inline]
-    pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
+    pub fn begin_receive_batch(&mut self, slab: &Arc<Slab>, len: usize) {
         self.receiver.begin_batch(slab, len);
     }
 
-    /// Ends the receive batch that [`Connection::begin_train`] started.
+    /// Ends the receive batch that [`Connection::begin_receive_batch`] started.
     #[inline]
-    pub fn end_train(&mut self) {
+    pub fn end_receive_batch(&mut self) {
         self.receiver.end_batch();
     }
 

@@ -20,7 +20,7 @@ use super::{Connection, Phase};
 use crate::crypto::{PeerKey, TAG_BYTES, TlsInfo};
 use crate::error::{CloseReason, ResetCode, SecureError};
 use crate::time::{Time, Timer};
-use crate::wire::{self, BASE_LEN, Batch, Body, Meta, Packet, Succession};
+use crate::wire::{self, BASE_LEN, Batch, Body, Meta, Packet, PacketRun};
 
 #[derive(Debug, Default)]
 pub(super) struct Secure {
@@ -128,7 +128,7 @@ impl Connection {
             if rest.is_empty() {
                 break;
             }
-            if let Some(packets) = Succession::after_decrypted(first, rest) {
+            if let Some(packets) = PacketRun::after_decrypted(first, rest) {
                 self.process_packet_run(now, meta, &packets);
                 datagrams = &rest[packets.bytes().len()..];
             }

@@ -2,7 +2,7 @@
 //!
 //! Our own drivers use `drive` instead, which `tests/checks/tidy` checks.
 
-use super::{Connection, Eviction};
+use super::Connection;
 use crate::time::Time;
 use crate::wire::{Batch, Meta, Transmit};
 
@@ -35,10 +35,5 @@ impl Connection {
             let refused_end = rest.len().min(len + stride);
             rest = &mut rest[refused_end..];
         }
-    }
-
-    /// Calls [`Connection::evict_with`] with [`Eviction::Unconfirmed`].
-    pub fn evict(&mut self) -> bool {
-        self.evict_with(Eviction::Unconfirmed)
     }
 }

@@ -1,7 +1,7 @@
 //! Collects everything that a connection has to do after its inputs.
 
 use super::news::News;
-use super::sockets::{Room, Sent, Sockets};
+use super::sockets::{Room, SendOutcome, Sockets};
 use crate::connection::{Carrier, Connection, LinkAction, Readiness};
 use crate::time::{Deadline, Time};
 use crate::wire::{Batch, Transmit};
@@ -120,11 +120,11 @@ fn send_batches(connection: &mut Connection, now: Time, sockets: &mut impl Socke
                 return Room::Free;
             };
             match seal_and_send(connection, sockets, connection.carriers().batch, to, batch) {
-                Sent::All if connection.poll_drained_after(now, batch) => return Room::Free,
-                Sent::All | Sent::Partly => {}
-                Sent::TooLarge(sent) => connection.handle_refused(now, batch, sent),
-                Sent::Moved(sent) => connection.handle_moved(now, sent),
-                Sent::Unreachable(error) => connection.handle_unreachable(now, error, None),
+                SendOutcome::All if connection.poll_drained_after(now, batch) => return Room::Free,
+                SendOutcome::All | SendOutcome::Partly => {}
+                SendOutcome::TooLarge(sent) => connection.handle_refused(now, batch, sent),
+                SendOutcome::Moved(sent) => connection.handle_moved(now, sent),
+                SendOutcome::Unreachable(error) => connection.handle_unreachable(now, error, None),
             }
             if let Some(room) = reason_to_stop(connection, now, sockets) {
                 return room;
@@ -140,11 +140,11 @@ fn seal_and_send(
     carrier: Carrier,
     to: &Transmit,
     batch: &mut Batch,
-) -> Sent {
+) -> SendOutcome {
     sockets.on_plaintext(connection, carrier, to, batch);
     match !batch.wants_seal() || connection.seal(batch) {
         true => sockets.send(connection, carrier, to, batch),
-        false => Sent::Partly,
+        false => SendOutcome::Partly,
     }
 }
 

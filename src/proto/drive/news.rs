@@ -1,7 +1,7 @@
 //! Carries a connection's rare events to its endpoint. That is a step of its own, because a driver
 //! may have to release the connection's lock before it can take the endpoint's.
 
-use crate::connection::{Connection, Event, Farewell, Readiness};
+use crate::connection::{CloseRecord, Connection, Event, Readiness};
 use crate::endpoint::peers::{Origin, Peers};
 use crate::endpoint::{Endpoint, Handle};
 use crate::error::CloseReason;
@@ -16,7 +16,7 @@ pub struct News {
     /// The connection has failed.
     pub failure: Option<CloseReason>,
     /// The connection has ended, so the driver routes no more packets to it.
-    pub closed: Option<Farewell>,
+    pub closed: Option<CloseRecord>,
     stalled_since: Option<Time>,
     concerns_peer: bool,
 }
@@ -42,7 +42,7 @@ impl News {
                 Event::Delivered => ready.delivered = true,
                 Event::Stalled(since) => news.stalled_since = Some(since),
                 Event::Failed(reason) => news.failure = Some(reason),
-                Event::Closed(farewell) => news.closed = Some(farewell),
+                Event::Closed(record) => news.closed = Some(record),
             }
         }
         if news.failure.is_some() || news.closed.is_some() {
@@ -72,8 +72,8 @@ impl News {
         if self.concerns_peer {
             Peers::of(endpoint).update(now, (handle, connection), origin);
         }
-        if let Some(farewell) = self.closed {
-            endpoint.remove(now, handle, farewell);
+        if let Some(record) = self.closed {
+            endpoint.remove(now, handle, record);
             if let Some(ack) = connection.take_sealed_ack() {
                 endpoint.set_sealed_ack(connection.local_cid(), ack);
             }

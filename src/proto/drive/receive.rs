@@ -18,7 +18,7 @@ use crate::connection::{Carrier, Connection};
 use crate::endpoint::handshakes::Signing;
 use crate::endpoint::{Arrival, DropReason, Endpoint, Handle, Route};
 use crate::time::Time;
-use crate::wire::{self, Batch, Meta, Slab, Succession, Transmit, Transport};
+use crate::wire::{self, Batch, Meta, PacketRun, Slab, Transmit, Transport};
 
 /// The memory that holds received datagrams. They are decrypted in place.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub enum Buffer<'a> {
 
 /// The datagrams of one receive call (a GRO batch), and a position among them.
 #[derive(Debug)]
-pub struct Datagrams<'a> {
+pub struct Received<'a> {
     buffer: Buffer<'a>,
     meta: &'a Meta,
     stride: usize,
@@ -55,9 +55,9 @@ enum Form {
 /// Where a datagram belongs. A driver drops it by going on to the next.
 #[derive(Debug)]
 pub enum Destination {
-    /// Pass this connection to [`Datagrams::deliver`].
+    /// Pass this connection to [`Received::deliver`].
     Connection(Handle),
-    /// Pass this to [`Datagrams::accept`], and the new connection to [`Datagrams::deliver`].
+    /// Pass this to [`Received::accept`], and the new connection to [`Received::deliver`].
     Arrival(Arrival),
     /// Send the response that was written to the batch.
     Reply(Transmit),
@@ -67,18 +67,18 @@ pub enum Destination {
 
 /// What a delivery has changed. The connection needs a flush.
 #[derive(Clone, Copy, Debug)]
-pub struct Delivered {
+pub struct Delivery {
     /// The handshake has completed.
     pub has_opened: bool,
     /// The connection now uses the carrier. A driver exchanges a spare socket with the one in use.
     pub has_moved: bool,
 }
 
-impl<'a> Datagrams<'a> {
+impl<'a> Received<'a> {
     /// Starts before the first datagram. Each but the last has `stride` bytes.
     #[inline]
     pub fn new(buffer: Buffer<'a>, stride: usize, meta: &'a Meta) -> Self {
-        Datagrams {
+        Received {
             buffer,
             meta,
             stride: stride.max(1),
@@ -92,7 +92,7 @@ impl<'a> Datagrams<'a> {
     /// Starts before a single datagram.
     pub fn one(bytes: &'a mut [u8], meta: &'a Meta) -> Self {
         let len = bytes.len();
-        Datagrams::new(Buffer::Bytes(bytes), len, meta)
+        Received::new(Buffer::Bytes(bytes), len, meta)
     }
 
     /// Returns the addresses that all the datagrams share.
@@ -185,7 +185,7 @@ impl<'a> Datagrams<'a> {
         connection: &mut Connection,
         now: Time,
         carrier: Carrier,
-    ) -> Option<Delivered> {
+    ) -> Option<Delivery> {
         let was_open = connection.is_open();
         let has_moved = match carrier {
             Carrier::Socket => {
@@ -199,7 +199,7 @@ impl<'a> Datagrams<'a> {
         };
         // Forged packets count toward the integrity limit, and so can fail the connection.
         let has_input = self.valid_end > self.start || self.form == Form::Sealed;
-        has_input.then(|| Delivered {
+        has_input.then(|| Delivery {
             has_opened: !was_open && connection.is_open(),
             has_moved,
         })
@@ -249,8 +249,8 @@ impl<'a> Datagrams<'a> {
                 self.valid_end = limit;
                 break;
             }
-            if let Some(run) = Succession::after(datagram, rest) {
-                connection.handle_succession(now, self.meta, &run);
+            if let Some(run) = PacketRun::after(datagram, rest) {
+                connection.handle_packet_run(now, self.meta, &run);
                 rest = &rest[run.bytes().len()..];
             }
             self.valid_end = limit - rest.len();
@@ -264,7 +264,7 @@ impl<'a> Datagrams<'a> {
             (datagram, rest) = (next, behind);
         }
         self.end = limit - rest.len();
-        connection.end_train();
+        connection.end_receive_batch();
     }
 
     fn deliver_sealed(&mut self, limit: usize, connection: &mut Connection, now: Time) {
@@ -287,7 +287,7 @@ impl<'a> Datagrams<'a> {
             &self.buffer.bytes()[self.start..self.valid_end],
             self.stride,
         );
-        connection.end_train();
+        connection.end_receive_batch();
     }
 
     /// Lets the connection keep its data in the slab. That makes the slab read-only, so nothing may be
@@ -300,7 +300,7 @@ impl<'a> Datagrams<'a> {
                     .chunks(self.stride)
                     .any(wire::is_sealed)
             {
-                connection.begin_train(slab, *len);
+                connection.begin_receive_batch(slab, *len);
             }
         }
     }
@@ -336,7 +336,7 @@ impl Buffer<'_> {
 
 /// Returns the local ID in a datagram. An UNKNOWN packet has the peer's instead.
 fn addressed_to(datagram: &[u8]) -> Option<wire::ConnectionId> {
-    wire::glance(datagram)
+    wire::peek(datagram)
         .ok()
         .filter(|it| it.kind != wire::Kind::Unknown)?
         .dcid

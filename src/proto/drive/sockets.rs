@@ -21,7 +21,7 @@ pub trait Sockets: Sized {
         carrier: Carrier,
         to: &Transmit,
         batch: &mut Batch,
-    ) -> Sent;
+    ) -> SendOutcome;
 
     /// Returns whether the connection may send another batch over the transport in use.
     fn room(&mut self, _transport: Transport) -> Room {
@@ -89,7 +89,7 @@ pub enum Room {
 
 /// What has happened to a batch. A number counts the datagrams that left before the failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sent {
+pub enum SendOutcome {
     /// The socket has taken the whole batch.
     All,
     /// The driver has queued or dropped some of it.
@@ -133,9 +133,15 @@ impl<F: FnMut(&Transmit, &Batch) -> Room> Sockets for OneSocket<'_, F> {
         result
     }
 
-    fn send(&mut self, _: &Connection, _: Carrier, to: &Transmit, batch: &mut Batch) -> Sent {
+    fn send(
+        &mut self,
+        _: &Connection,
+        _: Carrier,
+        to: &Transmit,
+        batch: &mut Batch,
+    ) -> SendOutcome {
         self.room = (self.send)(to, batch);
-        Sent::All
+        SendOutcome::All
     }
 
     fn room(&mut self, _: Transport) -> Room {

@@ -85,12 +85,12 @@ impl Endpoint {
         }
     }
 
-    /// Returns the next connection to evict with [`Connection::evict_with`], if memory is
+    /// Returns the next connection to evict with [`Connection::evict`], if memory is
     /// exhausted or the table of TLS handshakes is full.
     ///
     /// After each received datagram, call this method until it returns `None`.
     #[inline]
-    pub fn poll_eviction_at(&mut self, now: Time) -> Option<(Handle, Eviction)> {
+    pub fn poll_eviction(&mut self, now: Time) -> Option<(Handle, Eviction)> {
         if let Some(handle) = self.handshakes.take_evicted() {
             return Some((handle, Eviction::Unconfirmed));
         }
@@ -103,7 +103,7 @@ impl Endpoint {
 
     #[cold]
     fn choose_eviction(&mut self, now: Time) -> Option<(Handle, Eviction)> {
-        if let Some(handle) = self.poll_eviction() {
+        if let Some(handle) = self.next_unconfirmed() {
             return Some((handle, Eviction::Unconfirmed));
         }
         let stalled = &mut self.stalled;
@@ -120,10 +120,10 @@ impl Endpoint {
         None
     }
 
-    /// Like [`Endpoint::poll_eviction_at`], but without last-resort evictions, for use with
+    /// Like [`Endpoint::poll_eviction`], but without last-resort evictions, for use with
     /// [`Connection::evict`]. A driver that uses this method never discards a stream whose FIN was
     /// acknowledged.
-    pub fn poll_eviction(&mut self) -> Option<Handle> {
+    pub fn next_unconfirmed(&mut self) -> Option<Handle> {
         let stalled = &mut self.stalled;
         stalled.is_evicting = if stalled.is_evicting {
             !self.budget.is_relieved()

@@ -72,7 +72,7 @@ impl Endpoint {
     /// Returns the connection that a datagram is addressed to, if it has one.
     #[inline(always)]
     pub(crate) fn addressee(&mut self, datagram: &[u8]) -> Option<Handle> {
-        let header = wire::glance(datagram).ok()?;
+        let header = wire::peek(datagram).ok()?;
         match header.kind {
             // An UNKNOWN packet echoes the destination ID of a packet that this side sent, so it
             // carries the peer's ID.
@@ -87,19 +87,19 @@ impl Endpoint {
         &mut self,
         incoming: &mut Incoming<'_, 'd>,
     ) -> Result<Route<'d>, DropReason> {
-        let glance = match wire::glance(incoming.datagram) {
-            Ok(glance) => glance,
+        let header = match wire::peek(incoming.datagram) {
+            Ok(header) => header,
             Err(DecodeError::ForeignSyn(syn)) => return self.foreign_syn(incoming, syn),
             Err(_) => return Err(DropReason::Malformed),
         };
-        let Some(dcid) = glance.dcid else {
+        let Some(dcid) = header.dcid else {
             return self.syn(incoming);
         };
         let is_secure = self.offer.is_secure() || self.has_connected_securely;
         if is_secure && wire::is_sealed(incoming.datagram) {
             return self.sealed(incoming, dcid);
         }
-        if glance.kind.is_numbered() {
+        if header.kind.is_numbered() {
             return self.numbered(incoming, dcid);
         }
         // TIME_WAIT ignores a RST (RFC 1337). It also ignores an ACK, or two peers in TIME_WAIT

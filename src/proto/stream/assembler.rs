@@ -80,10 +80,10 @@ impl Assembler {
     }
 
     /// Starts a receive (GRO) batch of `len` bytes, which was received into `slab`. Call
-    /// [`Assembler::end_train`] after inserting its segments. If the batch is large, the segments
+    /// [`Assembler::end_receive_batch`] after inserting its segments. If the batch is large, the segments
     /// stay in `slab` instead of being copied.
     #[inline]
-    pub fn begin_train(&mut self, slab: &Arc<Slab>, len: usize) {
+    pub fn begin_receive_batch(&mut self, slab: &Arc<Slab>, len: usize) {
         if len >= KEPT_MIN {
             self.slab_refs.begin(slab);
         }
@@ -92,7 +92,7 @@ impl Assembler {
     /// Ends the receive batch. If this stream's data fills less than half of the batch's receive
     /// buffer (its slab), the data is copied out and that buffer is released.
     #[inline]
-    pub fn end_train(&mut self) {
+    pub fn end_receive_batch(&mut self) {
         if self.slab_refs.is_in_batch() {
             let chunks = &mut self.chunks;
             self.slab_refs.end(|at, data| chunks.write(at, data));

@@ -24,7 +24,7 @@ use crate::limits::SYN_BYTES;
 
 /// The header fields needed to route a datagram, read without verifying its checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Glance {
+pub struct PeekedHeader {
     /// The packet's type.
     pub kind: Kind,
     /// The destination connection ID, or `None` in a SYN.
@@ -38,9 +38,9 @@ pub struct Glance {
 /// a SYN that is too short or has a destination ID. A SYN of another version gives
 /// [`DecodeError::ForeignSyn`]. The caller should verify its checksum and then reply.
 #[inline(always)]
-pub fn glance(datagram: &[u8]) -> Result<Glance, DecodeError> {
+pub fn peek(datagram: &[u8]) -> Result<PeekedHeader, DecodeError> {
     let base = Base::read(&mut Reader(datagram)).ok_or(DecodeError::Truncated)?;
-    base.glance(datagram.len())
+    base.peek(datagram.len())
 }
 
 /// Decodes a datagram without verifying its checksum (see [`super::integrity::is_intact`]).
@@ -55,7 +55,7 @@ pub fn decode(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
 fn decode_inline(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
     let mut rest = Reader(datagram);
     let base = Base::read(&mut rest).ok_or(DecodeError::Truncated)?;
-    let Glance { kind, dcid } = base.glance(datagram.len())?;
+    let PeekedHeader { kind, dcid } = base.peek(datagram.len())?;
     if base.channel != 0 {
         return Err(DecodeError::Channel(base.channel));
     }
@@ -105,7 +105,7 @@ pub(crate) fn decode_data(datagram: &[u8]) -> Option<Packet<'_>> {
 pub(crate) fn payload(datagram: &[u8]) -> Option<&[u8]> {
     let mut rest = Reader(datagram);
     let base = Base::read(&mut rest)?;
-    let kind = base.glance(datagram.len()).ok()?.kind;
+    let kind = base.peek(datagram.len()).ok()?.kind;
     Some(base.sections(kind, rest).ok()?.payload)
 }
 
@@ -190,7 +190,7 @@ impl Base {
 
     /// Checks the version, type and destination ID. `len` is the length of the datagram.
     #[inline(always)]
-    fn glance(&self, len: usize) -> Result<Glance, DecodeError> {
+    fn peek(&self, len: usize) -> Result<PeekedHeader, DecodeError> {
         if self.version != VERSION {
             return Err(self.foreign(len));
         }
@@ -201,7 +201,7 @@ impl Base {
             (_, None) => return Err(DecodeError::ZeroId),
             _ => {}
         }
-        Ok(Glance { kind, dcid })
+        Ok(PeekedHeader { kind, dcid })
     }
 
     /// Checks the rules for a SYN that apply in every protocol version.

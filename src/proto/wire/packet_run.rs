@@ -83,7 +83,7 @@ impl PlainData {
 ///
 /// ```
 /// # use aqueduct_proto as aqueduct;
-/// use aqueduct::wire::{ConnectionId, Kind, PacketBuilder, PacketNumber, Succession};
+/// use aqueduct::wire::{ConnectionId, Kind, PacketBuilder, PacketNumber, PacketRun};
 ///
 /// let mut batch = [0; 3 * 40];
 /// for (n, datagram) in (0..).zip(batch.chunks_mut(40)) {
@@ -95,20 +95,20 @@ impl PlainData {
 ///     packet.payload(b"8 bytes.");
 ///     packet.finish();
 /// }
-/// let packets = Succession::after(&batch[..40], &batch[40..]).expect("two follow the first");
+/// let packets = PacketRun::after(&batch[..40], &batch[40..]).expect("two follow the first");
 /// assert_eq!(packets.datagrams().len(), 2);
 /// assert_eq!(packets.last().offset.get(), 16);
 /// # Ok::<(), std::num::TryFromIntError>(())
 /// ```
 #[derive(Clone, Copy, Debug)]
-pub struct Succession<'d> {
+pub struct PacketRun<'d> {
     first: PlainData,
     last: PlainData,
     datagrams: &'d [u8],
     stride: usize,
 }
 
-impl<'d> Succession<'d> {
+impl<'d> PacketRun<'d> {
     /// Returns the leading datagrams of `rest` that are consecutive DATA packets continuing from
     /// the datagram in the `before` argument, and have valid checksums. Returns `None` if there are
     /// none.
@@ -119,7 +119,7 @@ impl<'d> Succession<'d> {
         Self::find(PlainData::read(before)?.next(), before.len(), rest, read)
     }
 
-    /// Like [`Succession::after`], for datagrams that have been authenticated and decrypted.
+    /// Like [`PacketRun::after`], for datagrams that have been authenticated and decrypted.
     pub(crate) fn after_decrypted(before: &[u8], rest: &'d [u8]) -> Option<Self> {
         let read = |datagram: &[u8], expected| PlainData::read_unsealed(datagram) == Some(expected);
         Self::find(
@@ -146,7 +146,7 @@ impl<'d> Succession<'d> {
             next = next.next();
             len = len.saturating_add(stride);
         }
-        Some(Succession {
+        Some(PacketRun {
             first,
             last: last?,
             datagrams: rest.get(..len)?,
@@ -217,14 +217,14 @@ mod tests {
 
     fn following(batch: &[u8]) -> usize {
         let (first, rest) = batch.split_at(LEN);
-        Succession::after(first, rest).map_or(0, |packets| packets.datagrams().len())
+        PacketRun::after(first, rest).map_or(0, |packets| packets.datagrams().len())
     }
 
     #[test]
     fn consecutive_packets_are_coalesced_despite_reserved_bit() {
         let batch = batch(|_| {});
         assert_eq!(following(&batch), 2);
-        let packets = Succession::after(&batch[..LEN], &batch[LEN..]).unwrap();
+        let packets = PacketRun::after(&batch[..LEN], &batch[LEN..]).unwrap();
         let payloads: Vec<_> = packets
             .payloads()
             .map(|(at, payload)| (at.get(), payload.len()))

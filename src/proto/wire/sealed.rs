@@ -9,7 +9,7 @@
 //! counts as padding.
 
 use super::layout::{BASE_LEN, at};
-use super::{ConnectionId, TruncatedNumber, glance, low_u32, quoted};
+use super::{ConnectionId, TruncatedNumber, low_u32, peek, quoted};
 use crate::crypto::{Key, TAG_BYTES};
 
 const CHANNEL: u8 = 255;
@@ -22,7 +22,7 @@ pub fn is_sealed(datagram: &[u8]) -> bool {
 
 /// Returns the connection ID of a datagram that claims to be encrypted.
 pub(crate) fn destination(datagram: &[u8]) -> Option<ConnectionId> {
-    glance(datagram).ok()?.dcid.filter(|_| is_sealed(datagram))
+    peek(datagram).ok()?.dcid.filter(|_| is_sealed(datagram))
 }
 
 /// Returns the packet number of an encrypted datagram, if its type is numbered.

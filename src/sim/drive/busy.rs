@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_proto::connection::Inflow;
-use aqueduct_proto::internal::{Buffer, Datagrams, Handshakes};
+use aqueduct_proto::internal::{Buffer, Handshakes, Received};
 use aqueduct_proto::wire::{Meta, Slab};
 
 use super::input::Via;
@@ -186,7 +186,7 @@ impl Sim {
         self.receive(
             host,
             Via::Udp(to),
-            &mut Datagrams::new(buffer, stride, &meta),
+            &mut Received::new(buffer, stride, &meta),
             |key| touched.push(key),
         );
     }

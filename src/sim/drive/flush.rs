@@ -109,7 +109,7 @@ impl Sim {
         transmit: &Transmit,
         batch: &Batch,
     ) {
-        let is_reset = |bytes| wire::glance(bytes).is_ok_and(|glance| glance.kind == Kind::Rst);
+        let is_reset = |bytes| wire::peek(bytes).is_ok_and(|header| header.kind == Kind::Rst);
         if self.is_reset && batch.datagrams().any(is_reset) {
             self.violate("sent a RST in response to a RST".to_owned());
         }

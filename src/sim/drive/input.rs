@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aqueduct_proto::connection::Carrier;
 use aqueduct_proto::endpoint::Arrival;
-use aqueduct_proto::internal::{Datagrams, Destination};
+use aqueduct_proto::internal::{Destination, Received};
 use aqueduct_proto::wire::{self, Batch, Ecn, Kind, Meta, Transmit, Transport};
 
 use crate::sockets::Role;
@@ -34,7 +34,7 @@ impl Sim {
         &mut self,
         host: HostId,
         via: Via,
-        datagrams: &mut Datagrams<'_>,
+        datagrams: &mut Received<'_>,
         mut touch: impl FnMut(usize),
     ) {
         let (now, from) = (self.clock(host), datagrams.meta().from);
@@ -80,7 +80,7 @@ impl Sim {
             },
             None,
         );
-        self.receive(host, via, &mut Datagrams::one(bytes, &meta), |key| {
+        self.receive(host, via, &mut Received::one(bytes, &meta), |key| {
             touched = Some(key)
         });
         touched
@@ -91,7 +91,7 @@ impl Sim {
         host: HostId,
         key: usize,
         via: Via,
-        datagrams: &mut Datagrams<'_>,
+        datagrams: &mut Received<'_>,
     ) -> Option<()> {
         let carrier = match via {
             Via::Tcp((link, side)) => self.tcp[link][side].carrier,
@@ -125,7 +125,7 @@ impl Sim {
         host: HostId,
         via: Via,
         arrival: Arrival,
-        datagrams: &mut Datagrams<'_>,
+        datagrams: &mut Received<'_>,
     ) -> Option<usize> {
         let (now, state) = (self.clock(host), &mut self.hosts[host.0]);
         let listener = state.listener.as_mut()?;
@@ -153,7 +153,7 @@ impl Sim {
     fn check_reply(&mut self, from: SocketAddr, len: usize, reply: &Transmit, batch: &Batch) {
         let bytes = batch.bytes();
         let reply_len = bytes.len();
-        let is_unknown_peer = wire::glance(bytes).is_ok_and(|glance| glance.kind != Kind::Ack);
+        let is_unknown_peer = wire::peek(bytes).is_ok_and(|header| header.kind != Kind::Ack);
         if (is_unknown_peer && reply_len > len) || reply.to != from {
             self.violate(format!(
                 "amplified or misdirected reply: {reply_len} bytes to {} for {len} from {from}",

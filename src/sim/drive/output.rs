@@ -1,7 +1,7 @@
 //! The simulated sockets behind a flush. They check each packet before it is encrypted.
 
 use aqueduct_proto::connection::{Carrier, Carriers, Connection, LinkError, LinkId, LinkState};
-use aqueduct_proto::internal::{Handshakes, Room, Sent, Sockets};
+use aqueduct_proto::internal::{Handshakes, Room, SendOutcome, Sockets};
 use aqueduct_proto::limits::DATAGRAM_FLOOR;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{self, Batch, Body, Kind, Transmit, Transport};
@@ -18,7 +18,7 @@ pub(super) struct Output<'a> {
     host: HostId,
     batches: u32,
     /// What the socket will answer to the current batch.
-    verdict: Sent,
+    verdict: SendOutcome,
 }
 
 impl<'a> Output<'a> {
@@ -29,7 +29,7 @@ impl<'a> Output<'a> {
             key,
             host,
             batches: 0,
-            verdict: Sent::All,
+            verdict: SendOutcome::All,
         }
     }
 
@@ -88,9 +88,15 @@ impl Sockets for Output<'_> {
         result
     }
 
-    fn send(&mut self, _: &Connection, carrier: Carrier, to: &Transmit, batch: &mut Batch) -> Sent {
+    fn send(
+        &mut self,
+        _: &Connection,
+        carrier: Carrier,
+        to: &Transmit,
+        batch: &mut Batch,
+    ) -> SendOutcome {
         match carrier {
-            _ if self.verdict != Sent::All => {}
+            _ if self.verdict != SendOutcome::All => {}
             Carrier::Socket => self.send_from(Role::InUse, to, batch),
             Carrier::Spare => self.send_from(Role::Spare, to, batch),
             Carrier::Link(_) | Carrier::Accepted => {
@@ -183,14 +189,15 @@ impl Sockets for Output<'_> {
         );
         let (verdict, counts_as_sent) = match carrier {
             Carrier::Socket if sockets.reopen(host.oldest_route..=host.route) => {
-                (Sent::Moved(0), false)
+                (SendOutcome::Moved(0), false)
             }
             // The connection cannot shrink its datagrams below `DATAGRAM_FLOOR`, so a refused one of
             // that size counts as sent and lost.
-            Carrier::Socket if batch.segment_size() > host.interface_mtu => {
-                (Sent::TooLarge(0), batch.segment_size() <= DATAGRAM_FLOOR)
-            }
-            _ => (Sent::All, true),
+            Carrier::Socket if batch.segment_size() > host.interface_mtu => (
+                SendOutcome::TooLarge(0),
+                batch.segment_size() <= DATAGRAM_FLOOR,
+            ),
+            _ => (SendOutcome::All, true),
         };
         self.verdict = verdict;
         if let Some(Err(violation)) = counts_as_sent.then(|| self.check_sent(connection, to, batch))

@@ -4,8 +4,8 @@ use crate::assert_none;
 use crate::source::implementation;
 
 /// The public steps that `drive` puts in order.
-const STEPS: &str = "begin_train end_train find_sealed handle_datagram handle_opened handle_packet \
-    handle_packet_over handle_refused handle_succession has_news is_trial_due on_stalled open_sealed \
+const STEPS: &str = "begin_receive_batch end_receive_batch find_sealed handle_datagram handle_opened handle_packet \
+    handle_packet_over handle_refused handle_packet_run has_news is_trial_due on_stalled open_sealed \
     poll_drained poll_drained_after poll_event poll_links poll_trial receive_on seal set_link_state \
     set_sealed_ack take_absence take_path_metrics take_readiness take_sealed_ack write_trace";
 

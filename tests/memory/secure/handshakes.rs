@@ -9,7 +9,7 @@ use aqueduct::endpoint::{Endpoint, Handle, Listening};
 use aqueduct::limits::TLS_HANDSHAKES_MEMORY;
 use aqueduct::time::Time;
 use aqueduct::wire::{Batch, Meta, Transport};
-use aqueduct_proto::internal::{Datagrams, Destination, Handshakes, OneSocket, Room, flush};
+use aqueduct_proto::internal::{Destination, Handshakes, OneSocket, Received, Room, flush};
 use stats_alloc::Region;
 
 use crate::identities::Identities;
@@ -43,7 +43,7 @@ impl Host {
     fn respond(&mut self, meta: &Meta, flight: Flight, batch: &mut Batch) -> Flight {
         let (endpoint, mut touched) = (&mut self.endpoint, BTreeSet::new());
         for mut bytes in flight {
-            let mut datagrams = Datagrams::one(&mut bytes, meta);
+            let mut datagrams = Received::one(&mut bytes, meta);
             datagrams.advance();
             let handle = match datagrams.route(endpoint, NOW, Transport::Udp, batch) {
                 Destination::Connection(handle) => handle,
@@ -66,13 +66,8 @@ impl Host {
                 Handshakes::of(endpoint).on_signed(NOW, handle, flight);
             }
         }
-        while let Some((handle, eviction)) = endpoint.poll_eviction_at(NOW) {
-            assert!(
-                self.connections
-                    .get_mut(&handle)
-                    .unwrap()
-                    .evict_with(eviction)
-            );
+        while let Some((handle, eviction)) = endpoint.poll_eviction(NOW) {
+            assert!(self.connections.get_mut(&handle).unwrap().evict(eviction));
             touched.insert(handle);
         }
         Vec::from_iter(touched.into_iter().flat_map(|it| self.flush(it, batch)))

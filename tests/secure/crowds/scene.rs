@@ -127,11 +127,11 @@ impl Scene {
         let mut is_silent = false;
         self.sim.filter(host, self.server, move |passing| {
             let fate = if is_silent { Fate::Drop } else { Fate::Pass };
-            is_silent |= wire::glance(passing.bytes).unwrap().kind == Kind::Dgram;
+            is_silent |= wire::peek(passing.bytes).unwrap().kind == Kind::Dgram;
             fate
         });
         self.sim.filter(self.server, host, |passing| {
-            match wire::glance(passing.bytes).unwrap().kind {
+            match wire::peek(passing.bytes).unwrap().kind {
                 Kind::SynAck => Fate::Pass,
                 _ => Fate::Drop,
             }

@@ -22,8 +22,7 @@ fn start(testbed: &mut Testbed, ppm: u64) {
         .sim
         .filter(flow.receiver, flow.sender, move |passing| {
             let mut ack = passing.bytes.to_vec();
-            if wire::glance(&ack).expect("valid").kind != Kind::Ack || ack[FLAGS_AT] & ARRIVAL == 0
-            {
+            if wire::peek(&ack).expect("valid").kind != Kind::Ack || ack[FLAGS_AT] & ARRIVAL == 0 {
                 return Fate::Pass;
             }
             let arrival = ack.last_chunk_mut().expect("it has a header");

@@ -43,7 +43,7 @@ impl Sent {
     fn decide(&self, bytes: &[u8]) -> Fate {
         self.bytes.set(self.bytes.get() + bytes.len());
         (self.checks).set(self.checks.get() + usize::from(bytes.len() == 1_200));
-        let kind = wire::glance(bytes).map(|it| it.kind);
+        let kind = wire::peek(bytes).map(|it| it.kind);
         match self.filter.get() {
             Filter::Drop => Fate::Drop,
             Filter::DropLarge if bytes.len() > 200 => Fate::Drop,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aqueduct_proto::connection::{
     Carrier, Carriers, Connection, LinkError, LinkId, LinkState, TcpState,
 };
-use aqueduct_proto::internal::{Room, Sent, Sockets};
+use aqueduct_proto::internal::{Room, SendOutcome, Sockets};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{Batch, Transmit, Transport};
@@ -91,18 +91,23 @@ impl<'a> ConnectionSockets<'a> {
         connection: &Connection,
         to: &Transmit,
         batch: &mut Batch,
-    ) -> Sent {
+    ) -> SendOutcome {
         match self.udp.send(self.now, to, batch) {
-            udp::Sent::All => Sent::All,
+            udp::Sent::All => SendOutcome::All,
             sent => self.on_unsent(connection, to, sent),
         }
     }
 
     #[cold]
-    fn on_unsent(&mut self, connection: &Connection, to: &Transmit, sent: udp::Sent) -> Sent {
+    fn on_unsent(
+        &mut self,
+        connection: &Connection,
+        to: &Transmit,
+        sent: udp::Sent,
+    ) -> SendOutcome {
         match sent {
-            udp::Sent::All => return Sent::All,
-            udp::Sent::TooLarge { before } => return Sent::TooLarge(before),
+            udp::Sent::All => return SendOutcome::All,
+            udp::Sent::TooLarge { before } => return SendOutcome::TooLarge(before),
             udp::Sent::NoRoute { before } => return self.on_no_route(connection, to, before),
             udp::Sent::Stalled => self.socket_use.parked = self.udp.park(self.conn, true),
             udp::Sent::Congested(unsent) => {
@@ -111,16 +116,18 @@ impl<'a> ConnectionSockets<'a> {
             }
         }
         self.effects.holds_packets = true;
-        Sent::Partly
+        SendOutcome::Partly
     }
 
-    fn on_no_route(&self, connection: &Connection, to: &Transmit, sent: usize) -> Sent {
+    fn on_no_route(&self, connection: &Connection, to: &Transmit, sent: usize) -> SendOutcome {
         if self.udp.reopen(self.now, &self.conn.context.registry) {
-            return Sent::Moved(sent);
+            return SendOutcome::Moved(sent);
         }
         let is_connecting = connection.state() == TcpState::SynSent;
         let error = is_connecting.then(|| route_error(to.to, self.udp.options.namespace));
-        error.flatten().map_or(Sent::Partly, Sent::Unreachable)
+        error
+            .flatten()
+            .map_or(SendOutcome::Partly, SendOutcome::Unreachable)
     }
 
     /// Queues the connection on a full socket. Returns false if that has space again.
@@ -161,14 +168,14 @@ impl Sockets for ConnectionSockets<'_> {
         carrier: Carrier,
         to: &Transmit,
         batch: &mut Batch,
-    ) -> Sent {
+    ) -> SendOutcome {
         self.sent += batch.bytes().len();
         match carrier {
             Carrier::Socket => return self.send_on_socket(connection, to, batch),
             Carrier::Spare => self.udp.send_on_trial(to, batch),
             Carrier::Link(_) | Carrier::Accepted => self.conn.send_on_link(carrier, to, batch),
         }
-        Sent::All
+        SendOutcome::All
     }
 
     #[inline(always)]

@@ -1,7 +1,7 @@
 //! Keeps a socket from overflowing while the loop is behind with it. Requests go through a
 //! [`ReadAhead`] queue, and bulk senders get receive credit.
 
-use aqueduct_proto::internal::{Buffer, Datagrams};
+use aqueduct_proto::internal::{Buffer, Received};
 use aqueduct_proto::time::Time;
 
 use super::routes::{Routes, Via};
@@ -75,7 +75,7 @@ impl EventLoop<'_> {
                 touched: &mut self.state.touched,
                 admitted: &mut self.state.admitted,
             }
-            .deliver(&mut Datagrams::new(
+            .deliver(&mut Received::new(
                 Buffer::Bytes(&mut bytes),
                 batch.stride,
                 &batch.meta,

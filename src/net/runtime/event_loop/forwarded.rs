@@ -1,6 +1,6 @@
 //! Handles packets that arrived on the socket of another shard with the same address.
 
-use aqueduct_proto::internal::Datagrams;
+use aqueduct_proto::internal::Received;
 
 use super::EventLoop;
 use super::errors::route_icmp;
@@ -29,7 +29,7 @@ impl EventLoop<'_> {
                     touched: &mut self.state.touched,
                     admitted: &mut self.state.admitted,
                 }
-                .deliver(&mut Datagrams::one(&mut bytes.to_vec(), meta));
+                .deliver(&mut Received::one(&mut bytes.to_vec(), meta));
                 self.serve_endpoint(&mut state, now);
             }
             ForwardedPacket::Error { to, error, quoted } => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aqueduct_proto::connection::Connection;
 use aqueduct_proto::endpoint::Handle;
-use aqueduct_proto::internal::Datagrams;
+use aqueduct_proto::internal::Received;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::framing::{self, FramingError, STEERING_BYTES};
 
@@ -16,7 +16,7 @@ use crate::runtime::connection::links::link_error;
 use crate::runtime::context::mailbox::AcceptedLink;
 use crate::runtime::sys::{Token, clock};
 use crate::runtime::tcp::acceptor::ACCEPTOR;
-use crate::runtime::tcp::{Link, is_link};
+use crate::runtime::tcp::{TcpLink, is_link};
 
 /// The size of one read.
 const READ_BYTES: usize = 64 << 10;
@@ -80,7 +80,7 @@ impl EventLoop<'_> {
         }
     }
 
-    fn try_serve(&mut self, link: Arc<Link>, owner: Option<Handle>) -> io::Result<()> {
+    fn try_serve(&mut self, link: Arc<TcpLink>, owner: Option<Handle>) -> io::Result<()> {
         let (token, links) = (link.token, &self.shard.context.links);
         if link.is_connecting() {
             let Some(local) = link.poll_connect()? else {
@@ -120,7 +120,7 @@ impl EventLoop<'_> {
 
     /// Passes a new link to the shard that its first packet names. Returns the link if this shard
     /// must read it now.
-    fn steer(&mut self, link: Arc<Link>) -> io::Result<Option<Arc<Link>>> {
+    fn steer(&mut self, link: Arc<TcpLink>) -> io::Result<Option<Arc<TcpLink>>> {
         let is_new = link.is_accepted() && link.deframer().is_none();
         let Some(group) = self.shard.group().filter(|_| is_new) else {
             return Ok(Some(link));
@@ -150,7 +150,7 @@ impl EventLoop<'_> {
         Ok(None)
     }
 
-    fn read_link(&mut self, link: &Link) -> io::Result<()> {
+    fn read_link(&mut self, link: &TcpLink) -> io::Result<()> {
         self.state.link_buffer.resize(READ_BYTES, 0);
         for _ in 0..READS_MAX {
             match link.read(&mut self.state.link_buffer) {
@@ -166,7 +166,7 @@ impl EventLoop<'_> {
     }
 
     /// Routes the packets in the first `len` bytes of the buffer.
-    fn deliver_from_link(&mut self, link: &Link, len: usize) -> Result<(), FramingError> {
+    fn deliver_from_link(&mut self, link: &TcpLink, len: usize) -> Result<(), FramingError> {
         let (shard, meta, mut deframer) = (self.shard, link.meta(), link.deframer());
         let mut state = shard.lock();
         let now = state.now(clock::now());
@@ -185,7 +185,7 @@ impl EventLoop<'_> {
         let result = deframer
             .get_or_insert_default()
             .feed(&mut self.state.link_buffer[..len], |packet| {
-                routes.deliver(&mut Datagrams::one(packet, &meta))
+                routes.deliver(&mut Received::one(packet, &meta))
             });
         self.serve_endpoint(&mut state, now);
         result

@@ -10,14 +10,14 @@ use aqueduct_proto::config::TcpMode;
 use aqueduct_proto::connection::{Carrier, LinkState};
 use aqueduct_proto::endpoint::{Arrival, DropReason, Listening};
 use aqueduct_proto::error::ResetCode;
-use aqueduct_proto::internal::{Datagrams, Delivered, Destination};
+use aqueduct_proto::internal::{Delivery, Destination, Received};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Meta, Transmit, Transport};
 
 use crate::runtime::connection::{ConnectionState, SharedConnection, Udp};
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
 use crate::runtime::shard::{Backlog, Shard, ShardState};
-use crate::runtime::tcp::Link;
+use crate::runtime::tcp::TcpLink;
 use crate::runtime::totals::Direction;
 use crate::runtime::udp::Sent;
 
@@ -44,13 +44,13 @@ pub(super) enum Via<'a> {
     /// Its spare, which serves only the socket's own connection.
     Spare,
     /// A link serves one connection. An accepted one finds it by its first valid packet.
-    Link(&'a Link),
+    Link(&'a TcpLink),
 }
 
 impl Routes<'_> {
     /// Routes all datagrams, and adds their connections to the flush list.
     #[inline(always)]
-    pub(super) fn deliver(&mut self, datagrams: &mut Datagrams<'_>) {
+    pub(super) fn deliver(&mut self, datagrams: &mut Received<'_>) {
         let (meta, transport) = (datagrams.meta(), self.transport());
         let group = self
             .shard
@@ -87,7 +87,7 @@ impl Routes<'_> {
     fn deliver_to(
         &mut self,
         conn: Arc<SharedConnection>,
-        datagrams: &mut Datagrams<'_>,
+        datagrams: &mut Received<'_>,
     ) -> Option<()> {
         if !Arc::ptr_eq(conn.udp(), self.udp) && !self.reaches_other_socket(&conn, datagrams) {
             return None;
@@ -117,7 +117,7 @@ impl Routes<'_> {
 
     /// A connection ignores the datagrams of another socket than its own, unless it is migrating there.
     #[cold]
-    fn reaches_other_socket(&mut self, conn: &SharedConnection, datagrams: &Datagrams<'_>) -> bool {
+    fn reaches_other_socket(&mut self, conn: &SharedConnection, datagrams: &Received<'_>) -> bool {
         match self.via {
             Via::Socket | Via::OtherShard => {
                 datagrams.is_from_peer() && self.shard.finish_migration(self.state, conn, self.udp)
@@ -131,8 +131,8 @@ impl Routes<'_> {
     fn deliver_from_spare(
         &mut self,
         held: &mut ConnectionState,
-        datagrams: &mut Datagrams<'_>,
-    ) -> Option<Delivered> {
+        datagrams: &mut Received<'_>,
+    ) -> Option<Delivery> {
         if !self.udp.has_spare_toward(datagrams.meta().from) {
             return None;
         }
@@ -153,11 +153,11 @@ impl Routes<'_> {
     #[inline(never)]
     fn deliver_from_link(
         &mut self,
-        link: &Link,
+        link: &TcpLink,
         conn: &SharedConnection,
         held: &mut ConnectionState,
-        datagrams: &mut Datagrams<'_>,
-    ) -> Option<Delivered> {
+        datagrams: &mut Received<'_>,
+    ) -> Option<Delivery> {
         let links = &self.shard.context.links;
         // Look under the connection's lock, because a flush on another thread may close the link.
         let (_, owner) = links.get(link.token)?;
@@ -176,9 +176,9 @@ impl Routes<'_> {
     }
 
     #[inline(never)]
-    fn serve_unknown_peer(&mut self, destination: Destination, datagrams: &mut Datagrams<'_>) {
+    fn serve_unknown_peer(&mut self, destination: Destination, datagrams: &mut Received<'_>) {
         let links = &self.shard.context.links;
-        let is_pending = |link: &Link| {
+        let is_pending = |link: &TcpLink| {
             link.is_accepted()
                 && links
                     .get(link.token)
@@ -204,7 +204,7 @@ impl Routes<'_> {
 
     /// Creates the connection for the third packet of a handshake, or the SYN of a fast one. A secure
     /// connection is queued for `accept` only when its TLS handshake completes.
-    fn admit(&mut self, arrival: Arrival, datagrams: &mut Datagrams<'_>) -> Option<()> {
+    fn admit(&mut self, arrival: Arrival, datagrams: &mut Received<'_>) -> Option<()> {
         let (backlog, transport) = (self.state.backlog.clone()?, self.transport());
         if transport == Transport::Tcp && backlog.config.tcp() == TcpMode::Off {
             return None;

@@ -9,7 +9,7 @@ use aqueduct_proto::time::Time;
 use super::{Shard, ShardState};
 use crate::runtime::connection::Udp;
 use crate::runtime::context::mailbox::Command;
-use crate::runtime::tcp::{Link, Links};
+use crate::runtime::tcp::{Links, TcpLink};
 
 impl Shard {
     /// Binds the TCP port with the address of `udp`, if `config` allows TCP.
@@ -70,7 +70,7 @@ impl Shard {
 
 impl ShardState {
     /// Returns the UDP socket of the connections that a link can serve.
-    pub(crate) fn socket_for(&self, link: &Link, links: &Links) -> Option<Arc<Udp>> {
+    pub(crate) fn socket_for(&self, link: &TcpLink, links: &Links) -> Option<Arc<Udp>> {
         match link.is_accepted() {
             true => self.sockets.first().cloned(),
             false => Some(self.conn(links.get(link.token)?.1?)?.udp().clone()),

@@ -25,7 +25,7 @@ const UNSENT_ALL: u32 = 1 << 30;
 
 /// A TCP connection that carries packets.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct TcpLink {
     pub(crate) token: Token,
     pub(crate) remote: SocketAddr,
     pub(crate) carrier: Carrier,
@@ -61,26 +61,26 @@ enum Stage {
     Broken,
 }
 
-impl Link {
+impl TcpLink {
     pub(super) fn outgoing(
         token: Token,
         socket: TcpSocket,
         remote: SocketAddr,
         id: LinkId,
     ) -> Self {
-        Link {
+        TcpLink {
             carrier: Carrier::Link(id),
-            ..Link::new(token, socket, remote, None)
+            ..TcpLink::new(token, socket, remote, None)
         }
     }
 
     pub(super) fn accepted(token: Token, socket: TcpSocket, from: SocketAddr) -> io::Result<Self> {
         let local = socket.local_addr()?;
-        Ok(Link::new(token, socket, from, Some(local)))
+        Ok(TcpLink::new(token, socket, from, Some(local)))
     }
 
     fn new(token: Token, socket: TcpSocket, remote: SocketAddr, at: Option<SocketAddr>) -> Self {
-        Link {
+        TcpLink {
             token,
             remote,
             carrier: Carrier::Accepted,
@@ -279,14 +279,14 @@ mod tests {
     use crate::runtime::sys::socket::{Socket, SocketOptions};
     use crate::runtime::sys::tcp::Settings;
 
-    fn connect() -> (Link, TcpStream) {
+    fn connect() -> (TcpLink, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let to = listener.local_addr().unwrap();
         let udp = Socket::open(&SocketOptions::toward(to, 1 << 16)).unwrap();
         let settings = Settings::of(&udp, &Congestion::Auto).unwrap();
         let socket = TcpSocket::connect(&settings, None, to).unwrap();
         let (link, peer) = (
-            Link::outgoing(Token(1), socket, to, LinkId::First),
+            TcpLink::outgoing(Token(1), socket, to, LinkId::First),
             listener.accept().unwrap().0,
         );
         eventually("it connects", || link.poll_connect().unwrap().is_some());

@@ -1,5 +1,5 @@
 //! The receive fast path for a run of consecutive DATA packets that carry only payload (see
-//! [`Succession`]). The checks and the bookkeeping are done once for the whole run.
+//! [`PacketRun`]). The checks and the bookkeeping are done once for the whole run.
 
 #![deny(
     clippy::unwrap_used,
@@ -14,12 +14,12 @@ use super::NUMBER_MAX;
 use crate::connection::ack::ReceivedPackets;
 use crate::connection::{Connection, Phase};
 use crate::time::Time;
-use crate::wire::{self, Meta, PacketNumber, Succession, len_u64};
+use crate::wire::{self, Meta, PacketNumber, PacketRun, len_u64};
 
 impl Connection {
     /// Handles a run of DATA packets that directly follow the last packet handled. The result is
     /// the same as if each were handled separately.
-    pub fn handle_succession(&mut self, now: Time, meta: &Meta, packets: &Succession<'_>) {
+    pub fn handle_packet_run(&mut self, now: Time, meta: &Meta, packets: &PacketRun<'_>) {
         if self.is_secure() {
             let count = len_u64(packets.datagrams().len());
             self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(count);
@@ -32,7 +32,7 @@ impl Connection {
         &mut self,
         now: Time,
         meta: &Meta,
-        packets: &Succession<'_>,
+        packets: &PacketRun<'_>,
     ) {
         let Some(number) = self.fast_path_number(meta, packets) else {
             return self.handle_each(now, meta, packets);
@@ -65,7 +65,7 @@ impl Connection {
         self.close_if_finished(now);
     }
 
-    fn handle_each(&mut self, now: Time, meta: &Meta, packets: &Succession<'_>) {
+    fn handle_each(&mut self, now: Time, meta: &Meta, packets: &PacketRun<'_>) {
         for datagram in packets.datagrams() {
             if let Ok(packet) = wire::decode(datagram) {
                 self.process_packet(now, meta, &packet, datagram.len());
@@ -75,7 +75,7 @@ impl Connection {
 
     /// Returns the first packet's number if these consecutive packets qualify for the fast path:
     /// they are in order, and need no per-packet handling.
-    fn fast_path_number(&mut self, meta: &Meta, packets: &Succession<'_>) -> Option<PacketNumber> {
+    fn fast_path_number(&mut self, meta: &Meta, packets: &PacketRun<'_>) -> Option<PacketNumber> {
         let number = self.acks.expand(packets.first().pn);
         let is_next = number == self.acks.largest().next()
             && number.plus(len_u64(packets.datagrams().len())).get() < NUMBER_MAX;

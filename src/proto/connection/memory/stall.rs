@@ -170,7 +170,7 @@ impl Connection {
     ///
     /// Every later read fails, unless the incoming stream is complete and none of its unread data
     /// is discarded.
-    pub fn evict_with(&mut self, eviction: Eviction) -> bool {
+    pub fn evict(&mut self, eviction: Eviction) -> bool {
         if self.phase == Phase::Opening && self.has_tls_handshake() {
             self.abort(ResetCode::RESOURCES);
             return true;

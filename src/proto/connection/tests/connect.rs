@@ -108,5 +108,5 @@ fn a_dropped_connect_sends_nothing_more() {
     pair.client.release(pair.now, Linger::Background);
     pair.settle();
     assert_eq!(pair.sent.len(), sent);
-    assert!(pair.events[0].contains(&Event::Closed(Farewell::Spent)));
+    assert!(pair.events[0].contains(&Event::Closed(CloseRecord::Spent)));
 }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::congestion::Congestion;
 use crate::limits::SLAB_BYTES;
-use crate::wire::{Slab, Succession};
+use crate::wire::{PacketRun, Slab};
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -78,21 +78,21 @@ impl Pair {
             &mut self.client
         };
         let mut fast_path_packets = 0;
-        side.begin_train(slab, len);
+        side.begin_receive_batch(slab, len);
         let mut rest = &(**slab).as_ref()[..len];
         while !rest.is_empty() {
             let (datagram, behind) = rest.split_at(stride);
             rest = behind;
             let packet = decode(datagram).expect("a packet");
             side.handle_packet(now, &meta, &packet, stride);
-            let packets = Succession::after(datagram, rest).filter(|_| uses_fast_path);
+            let packets = PacketRun::after(datagram, rest).filter(|_| uses_fast_path);
             if let Some(packets) = packets {
                 rest = &rest[packets.bytes().len()..];
                 fast_path_packets += packets.datagrams().len();
-                side.handle_succession(now, &meta, &packets);
+                side.handle_packet_run(now, &meta, &packets);
             }
         }
-        side.end_train();
+        side.end_receive_batch();
         self.fast_path_packets += fast_path_packets;
     }
 }

@@ -1,9 +1,9 @@
 use super::*;
 use crate::wire::TruncatedNumber;
 
-fn closed(events: &[Event]) -> Option<Farewell> {
+fn closed(events: &[Event]) -> Option<CloseRecord> {
     events.iter().find_map(|event| match event {
-        Event::Closed(farewell) => Some(*farewell),
+        Event::Closed(record) => Some(*record),
         _ => None,
     })
 }
@@ -31,9 +31,9 @@ fn only_the_active_closer_enters_time_wait() {
     assert_eq!(pair.client.state(), TcpState::TimeWait);
     assert!(matches!(
         closed(&pair.events[0]),
-        Some(Farewell::TimeWait(_))
+        Some(CloseRecord::TimeWait(_))
     ));
-    assert_eq!(closed(&pair.events[1]), Some(Farewell::Spent));
+    assert_eq!(closed(&pair.events[1]), Some(CloseRecord::Spent));
     assert_eq!(pair.next(), None);
 }
 
@@ -49,7 +49,7 @@ fn simultaneous_close_delivers_data_and_enters_time_wait() {
     assert_eq!(read_all(pair.server()), b"from client");
     for events in &pair.events {
         assert!(
-            matches!(closed(events), Some(Farewell::TimeWait(_))),
+            matches!(closed(events), Some(CloseRecord::TimeWait(_))),
             "{events:?}"
         );
     }
@@ -108,7 +108,7 @@ fn drop_with_unread_data_flushes_before_reset() {
     assert_eq!(pair.client.read(&mut buf), Err(ReadError::Failed(reason)));
     assert_eq!(pair.client.read(&mut buf), Ok(0));
     assert_eq!(pair.client.write(b"x"), Err(WriteError::Closed));
-    assert_eq!(closed(&pair.events[1]), Some(Farewell::Spent));
+    assert_eq!(closed(&pair.events[1]), Some(CloseRecord::Spent));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn orphaned_fin_wait_2_expires_after_a_minute() {
     pair.run_for(Duration::from_secs(50));
     assert_eq!(closed(&pair.events[0]), None);
     pair.run_for(Duration::from_secs(15));
-    assert_eq!(closed(&pair.events[0]), Some(Farewell::Spent));
+    assert_eq!(closed(&pair.events[0]), Some(CloseRecord::Spent));
 }
 
 #[test]

@@ -122,6 +122,6 @@ fn entry_stays_until_its_last_connection_has_closed_or_moved() {
     endpoint.peers.join(moving, process(3, 1));
     assert!(endpoint.peers.reports(&process(1, 1)).is_some());
     assert_eq!(endpoint.peers.entries.len(), ENTRIES_MAX + 1);
-    endpoint.remove(Time::ZERO, closing, crate::connection::Farewell::Spent);
+    endpoint.remove(Time::ZERO, closing, crate::connection::CloseRecord::Spent);
     assert_eq!(endpoint.peers.entries.len(), ENTRIES_MAX);
 }

@@ -284,7 +284,7 @@ fn spoofed_packet_cannot_start_a_reply_loop() {
                 ..last_ack(address(CLIENT))
             };
             host.endpoint
-                .remove(secs(0), handle, Farewell::TimeWait(last));
+                .remove(secs(0), handle, CloseRecord::TimeWait(last));
         }
         triggers.push(data(open_a.local_cid, 5, &[0; 100]));
         triggers.extend(reply_packets(open_a.local_cid));

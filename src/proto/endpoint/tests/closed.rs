@@ -4,8 +4,8 @@ use aqueduct_testkit::tier;
 
 use super::*;
 
-fn wait(remote: SocketAddr) -> Farewell {
-    Farewell::TimeWait(last_ack(remote))
+fn wait(remote: SocketAddr) -> CloseRecord {
+    CloseRecord::TimeWait(last_ack(remote))
 }
 
 #[test]
@@ -117,10 +117,7 @@ fn fin_restarts_the_time_wait_timer() {
     host.receive(last, from, &data(cid, 11, b"x")).reply();
     // The entry has expired but has not been removed yet. The peer gets UNKNOWN.
     let unknown = host.receive(secs(100), from, &data(cid, 12, b"x")).reply();
-    assert_eq!(
-        wire::glance(&unknown).expect("a packet").kind,
-        Kind::Unknown
-    );
+    assert_eq!(wire::peek(&unknown).expect("a packet").kind, Kind::Unknown);
     host.endpoint.handle_timeout(secs(100));
     assert_eq!(host.endpoint.time_wait_len(), 0);
     assert_eq!(host.endpoint.poll_timeout(), None);
@@ -134,7 +131,7 @@ fn time_wait_lasts_at_least_three_ptos() {
     let mut last = last_ack(address(CLIENT));
     last.three_pto = Duration::from_millis(4_500);
     host.endpoint
-        .remove(secs(10), handle, Farewell::TimeWait(last));
+        .remove(secs(10), handle, CloseRecord::TimeWait(last));
     let now = secs(10) + last.three_pto;
     host.receive(now, address(CLIENT), &fin(open.local_cid, 1))
         .reply();
@@ -149,7 +146,7 @@ fn time_wait_lasts_at_least_three_ptos() {
 /// expired.
 #[test]
 fn replayed_cookie_never_reopens_a_connection() {
-    for farewell in [Farewell::Spent, wait(address(CLIENT))] {
+    for record in [CloseRecord::Spent, wait(address(CLIENT))] {
         for closed_at in [0, 1, 29, 30, 45] {
             for time_wait in [0, 60] {
                 let life = Duration::from_secs(time_wait);
@@ -163,7 +160,7 @@ fn replayed_cookie_never_reopens_a_connection() {
                 for second in 0..=120 {
                     let now = secs(100 + second);
                     if second == closed_at {
-                        host.endpoint.remove(now, handle, farewell);
+                        host.endpoint.remove(now, handle, record);
                     }
                     if host.endpoint.poll_timeout().is_some_and(|due| due <= now) {
                         host.endpoint.handle_timeout(now);
@@ -184,13 +181,10 @@ fn packet_for_closed_connection_gets_unknown_connection_reply() {
     let syn_ack = host.syn_ack(secs(0), from, &Syn::new(8).bytes());
     let arrival = host.receive(secs(0), from, &third(&syn_ack)).arrival();
     let (handle, open, _) = host.endpoint.admit(arrival);
-    host.endpoint.remove(secs(1), handle, Farewell::Spent);
+    host.endpoint.remove(secs(1), handle, CloseRecord::Spent);
     for packet in [data(open.local_cid, 5, b"x"), third(&syn_ack)] {
         let unknown = host.receive(secs(1), from, &packet).reply();
-        assert_eq!(
-            wire::glance(&unknown).expect("a packet").kind,
-            Kind::Unknown
-        );
+        assert_eq!(wire::peek(&unknown).expect("a packet").kind, Kind::Unknown);
     }
 }
 
@@ -207,7 +201,7 @@ fn full_closed_id_table_keeps_admitting_at_its_rate() {
         match host.receive(now, from, &third(&syn_ack)) {
             outcome @ Outcome::Arrival(_) => {
                 let (handle, ..) = host.endpoint.admit(outcome.arrival());
-                host.endpoint.remove(now, handle, Farewell::Spent);
+                host.endpoint.remove(now, handle, CloseRecord::Spent);
                 admitted += 1;
             }
             refusal => assert_eq!(refusal.drop_reason(), DropReason::SpentFull),
@@ -236,16 +230,13 @@ fn full_closed_id_table_blocks_new_connections() {
     let reason = host.receive(secs(0), from, &third(&fourth)).drop_reason();
     assert_eq!(reason, DropReason::SpentFull);
     for handle in handles {
-        host.endpoint.remove(secs(0), handle, Farewell::Spent);
+        host.endpoint.remove(secs(0), handle, CloseRecord::Spent);
     }
     let reason = host.receive(secs(1), from, &third(&fourth)).drop_reason();
     assert_eq!(reason, DropReason::SpentFull);
     for packet in &thirds {
         let unknown = host.receive(secs(1), from, packet).reply();
-        assert_eq!(
-            wire::glance(&unknown).expect("a packet").kind,
-            Kind::Unknown
-        );
+        assert_eq!(wire::peek(&unknown).expect("a packet").kind, Kind::Unknown);
     }
     host.endpoint.handle_timeout(secs(60));
     host.open(secs(60), from, 5);
@@ -256,12 +247,12 @@ fn stale_handle_does_not_affect_reused_slot() {
     let mut host = Host::new(Listening::No);
     let from = address(CLIENT);
     let (old, ..) = host.endpoint.open(from, 0).expect("opens");
-    host.endpoint.remove(secs(0), old, Farewell::Spent);
+    host.endpoint.remove(secs(0), old, CloseRecord::Spent);
     let (new, open, _) = host.endpoint.open(from, 0).expect("opens");
     assert_eq!(new.index, old.index, "the slot is used again");
     assert_ne!(new.generation, old.generation);
     // Operations on the stale handle do not affect the new connection.
-    host.endpoint.remove(secs(0), old, Farewell::Spent);
+    host.endpoint.remove(secs(0), old, CloseRecord::Spent);
     host.endpoint.on_opened(old, id(8));
     let found = host.receive(secs(0), from, &data(open.local_cid, 1, b""));
     assert!(matches!(found, Outcome::Connection(to, _) if to == new));
@@ -282,14 +273,14 @@ fn connection_churn_does_not_leak_memory() {
         for count in 0..tier(3_000, 20_000_u64) {
             let now = secs(round * 200) + Duration::from_millis(count);
             let (handle, open) = host.open(now, from, round * 100_000 + count + 1);
-            let farewell = if count % 2 == 0 {
-                Farewell::Spent
+            let record = if count % 2 == 0 {
+                CloseRecord::Spent
             } else {
                 wait(from)
             };
-            host.endpoint.remove(now, handle, farewell);
+            host.endpoint.remove(now, handle, record);
             let (handle, ..) = host.endpoint.open(open.remote, 0).expect("opens");
-            host.endpoint.remove(now, handle, farewell);
+            host.endpoint.remove(now, handle, record);
             if host.endpoint.poll_timeout().is_some_and(|due| due <= now) {
                 host.endpoint.handle_timeout(now);
             }

@@ -330,7 +330,7 @@ fn only_intact_packets_reach_a_live_connection() {
         .iter()
         .chain(&numbered(open.local_cid))
     {
-        let kind = wire::glance(packet).expect("a packet").kind;
+        let kind = wire::peek(packet).expect("a packet").kind;
         if kind == Kind::Unknown {
             continue;
         }
@@ -358,7 +358,7 @@ fn unknown_connection_reply_is_routed_by_peer_id() {
         .receive(secs(0), from, &unknown(open.local_cid))
         .drop_reason();
     assert_eq!(reason, DropReason::NoConnection);
-    host.endpoint.remove(secs(0), handle, Farewell::Spent);
+    host.endpoint.remove(secs(0), handle, CloseRecord::Spent);
     let reason = host.receive(secs(0), from, &unknown(id(8))).drop_reason();
     assert_eq!(reason, DropReason::NoConnection);
 }
@@ -431,7 +431,7 @@ fn handshake_replies_are_routed_by_connection_id_in_syn() {
         assert!(matches!(outcome, Outcome::Connection(to, _) if to == handle));
     }
     // Once the connection is removed, these packets are dropped without a reply.
-    host.endpoint.remove(secs(0), handle, Farewell::Spent);
+    host.endpoint.remove(secs(0), handle, CloseRecord::Spent);
     for packet in [rst, versions, syn_ack] {
         let reason = host.receive(secs(0), from, packet).drop_reason();
         assert_eq!(reason, DropReason::NoConnection);
@@ -466,7 +466,7 @@ fn simultaneous_open_syn_is_routed_by_token() {
         syn.opening.service = 0x70cd;
         let reason = host.receive(secs(0), from, &syn.bytes()).drop_reason();
         assert_eq!(reason, DropReason::UnknownToken);
-        host.endpoint.remove(secs(0), handle, Farewell::Spent);
+        host.endpoint.remove(secs(0), handle, CloseRecord::Spent);
         syn.opening.service = 0x70cc;
         let reason = host.receive(secs(0), from, &syn.bytes()).drop_reason();
         assert_eq!(reason, DropReason::UnknownToken);
@@ -536,7 +536,7 @@ fn icmp_quote_is_matched_by_connection_id() {
         assert_eq!(host.endpoint.find_quoted(to, packet), None);
     }
     assert_eq!(host.endpoint.find_quoted(to, &[]), None);
-    host.endpoint.remove(secs(0), live, Farewell::Spent);
+    host.endpoint.remove(secs(0), live, CloseRecord::Spent);
     assert_eq!(host.endpoint.find_quoted(to, &data(id(8), 9, b"")), None);
 }
 

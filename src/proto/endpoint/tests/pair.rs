@@ -71,7 +71,7 @@ impl Peer {
                 match event {
                     Event::Opened { peer_cid } => self.endpoint.on_opened(*handle, peer_cid),
                     Event::Failed(reason) => self.failed.push(reason),
-                    Event::Closed(farewell) => self.endpoint.remove(now, *handle, farewell),
+                    Event::Closed(record) => self.endpoint.remove(now, *handle, record),
                     _ => {}
                 }
             }

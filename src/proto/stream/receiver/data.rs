@@ -16,7 +16,7 @@ use std::sync::Arc;
 use super::Receiver;
 use crate::error::PeerFault;
 use crate::stream::Wake;
-use crate::wire::{Data, Slab, Succession};
+use crate::wire::{Data, PacketRun, Slab};
 
 /// The effect of a segment.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +77,7 @@ impl Receiver {
     /// takes nothing, and returns `None`.
     pub(crate) fn on_run(
         &mut self,
-        packets: &Succession<'_>,
+        packets: &PacketRun<'_>,
         reserve: impl FnOnce(usize) -> bool,
     ) -> Option<Wake> {
         let (first, last, edge) = (packets.first(), packets.last(), self.edge());
@@ -103,12 +103,12 @@ impl Receiver {
     /// Starts a receive (GRO) batch, whose data may stay in `slab`.
     #[inline]
     pub(crate) fn begin_batch(&mut self, slab: &Arc<Slab>, len: usize) {
-        self.buffer.begin_train(slab, len);
+        self.buffer.begin_receive_batch(slab, len);
     }
 
     #[inline]
     pub(crate) fn end_batch(&mut self) {
-        self.buffer.end_train();
+        self.buffer.end_receive_batch();
     }
 
     /// Sets whether recently read bytes are retained for FEC decoding.

@@ -61,7 +61,7 @@ impl Harness {
             room[HEADER..].copy_from_slice(&pattern(at + index * len, len));
         }
         let slab = Arc::new(slab);
-        self.assembler.begin_train(&slab, SLAB_BYTES);
+        self.assembler.begin_receive_batch(&slab, SLAB_BYTES);
         for datagram in (*slab).as_ref().chunks(stride).take(count) {
             let limit = offset(self.read + WINDOW);
             // A segment may be rejected for exceeding the window or the gap limit.
@@ -71,7 +71,7 @@ impl Harness {
             self.assembler.invariants();
             at += len;
         }
-        self.assembler.end_train();
+        self.assembler.end_receive_batch();
         self.slabs.push(slab);
     }
 

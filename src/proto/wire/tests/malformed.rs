@@ -22,7 +22,7 @@ fn error(datagram: &[u8]) -> DecodeError {
 fn datagram_shorter_than_header_is_rejected() {
     for len in 0..32 {
         assert_eq!(error(&[0x13; 32][..len]), DecodeError::Truncated);
-        assert_eq!(glance(&[0x13; 32][..len]), Err(DecodeError::Truncated));
+        assert_eq!(peek(&[0x13; 32][..len]), Err(DecodeError::Truncated));
     }
 }
 
@@ -31,7 +31,7 @@ fn unsupported_versions_are_rejected() {
     for version in (0..16).filter(|version| *version != VERSION) {
         let datagram = patched("DATA", 0, &[(version << 4) | 3]);
         assert_eq!(error(&datagram), DecodeError::Version(version));
-        assert_eq!(glance(&datagram), Err(DecodeError::Version(version)));
+        assert_eq!(peek(&datagram), Err(DecodeError::Version(version)));
     }
 }
 
@@ -39,7 +39,7 @@ fn unsupported_versions_are_rejected() {
 fn syn_of_unsupported_version_decodes_enough_for_version_negotiation() {
     for version in (0..16).filter(|version| *version != VERSION) {
         let syn = patched("SYN", 0, &[(version << 4) | 1]);
-        let Err(DecodeError::ForeignSyn(syn)) = glance(&syn) else {
+        let Err(DecodeError::ForeignSyn(syn)) = peek(&syn) else {
             panic!("a SYN of version {version}");
         };
         assert_eq!((syn.version, syn.cid), (version, cid(CLIENT)));
@@ -104,7 +104,7 @@ fn unpadded_syn_is_rejected() {
     let syn = patched("SYN", 0, &[]);
     assert_eq!(syn.len(), 256);
     assert_eq!(error(&syn[..255]), DecodeError::ShortSyn);
-    assert_eq!(glance(&syn[..255]), Err(DecodeError::ShortSyn));
+    assert_eq!(peek(&syn[..255]), Err(DecodeError::ShortSyn));
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn repair(datagram: &mut [u8]) {
 
 /// Runs every decoder on the datagram. None may panic, whatever the input.
 fn exercise(datagram: &[u8]) {
-    let glanced = glance(datagram);
+    let peeked = peek(datagram);
     let _ = quoted(datagram);
     let Ok(packet) = decode(datagram) else {
         return assert_eq!(decode_data(datagram), None);
@@ -21,8 +21,8 @@ fn exercise(datagram: &[u8]) {
     let has_options = datagram[1] & 0x20 != 0;
     let plain_data = Some(&packet).filter(|it| it.kind() == Kind::Data && !has_options);
     assert_eq!(decode_data(datagram).as_ref(), plain_data);
-    let glanced = glanced.expect("a decodable packet has a valid header");
-    assert_eq!((glanced.kind, glanced.dcid), (packet.kind(), packet.dcid));
+    let peeked = peeked.expect("a decodable packet has a valid header");
+    assert_eq!((peeked.kind, peeked.dcid), (packet.kind(), packet.dcid));
     let Some(ack) = packet.ack else { return };
     for sent in [0, 1_500, 2_500, 1 << 32, 1 << 40, u64::MAX] {
         let Ok(ranges) = ack.expand(number(sent), number(1)) else {

@@ -271,8 +271,8 @@ proptest! {
         let options = Options { grease: false, ..spec.options.borrowed() };
         prop_assert_eq!(packet.options, options);
         prop_assert_eq!(&packet.body, &spec.body());
-        let glance = glance(datagram).expect("a packet");
-        prop_assert_eq!((glance.kind, glance.dcid), (packet.kind(), packet.dcid));
+        let header = peek(datagram).expect("a packet");
+        prop_assert_eq!((header.kind, header.dcid), (packet.kind(), packet.dcid));
 
         prop_assert_eq!(packet.ack.map(|ack| ack.fields), spec.ack.as_ref().map(|ack| ack.0));
         if let (Some(ack), Some((_, ranges))) = (packet.ack, &spec.ack) {
@@ -288,14 +288,14 @@ proptest! {
         kind in 0u8..16,
         words in 8u8..40,
     ) {
-        let _ = (glance(&bytes), decode(&bytes), quoted(&bytes));
+        let _ = (peek(&bytes), decode(&bytes), quoted(&bytes));
         prop_assert!(!integrity::is_intact(&bytes));
         if bytes.len() >= 32 {
             bytes[0] = 0x10 | kind;
             bytes[2..4].fill(0);
             (bytes[20], bytes[21]) = (words, 0);
             bytes.truncate((usize::from(words) * 4).max(32));
-            let _ = (glance(&bytes), decode(&bytes), quoted(&bytes));
+            let _ = (peek(&bytes), decode(&bytes), quoted(&bytes));
         }
     }
 }

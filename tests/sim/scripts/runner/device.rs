@@ -9,7 +9,7 @@ use aqueduct::connection::{Carrier, Connection, IcmpError};
 use aqueduct::endpoint::{Endpoint, Handle, Listening};
 use aqueduct::time::Time;
 use aqueduct::wire::{Batch, Meta, Transport};
-use aqueduct_proto::internal::{Datagrams, Destination, OneSocket, Origin, Room, flush};
+use aqueduct_proto::internal::{Destination, OneSocket, Origin, Received, Room, flush};
 
 /// The start time of a script. It is not zero, so that times before the start can be represented.
 const START: Time = Time::from_millis(1_000);
@@ -134,7 +134,7 @@ impl Device {
             started(&mut self.endpoint, &self.endpoint_config),
             bytes.to_vec(),
         );
-        let mut datagrams = Datagrams::one(&mut bytes, &meta);
+        let mut datagrams = Received::one(&mut bytes, &meta);
         datagrams.advance();
         let index = match datagrams.route(endpoint, now, Transport::Udp, &mut self.batch) {
             Destination::Connection(handle) => self

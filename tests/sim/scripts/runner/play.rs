@@ -154,9 +154,9 @@ impl Player {
 
     /// Returns the index of the peer that a packet is addressed to, or 0 for an unknown ID.
     fn receiver(&self, sent: &Sent) -> usize {
-        let dcid = aqueduct::wire::glance(&sent.bytes)
+        let dcid = aqueduct::wire::peek(&sent.bytes)
             .ok()
-            .and_then(|glance| glance.dcid);
+            .and_then(|header| header.dcid);
         self.peers
             .iter()
             .position(|peer| Some(peer.cid) == dcid)

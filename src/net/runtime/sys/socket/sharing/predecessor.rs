@@ -134,10 +134,10 @@ enum Target {
 }
 
 fn target(predecessors: &[Arc<Predecessor>], datagram: &[u8]) -> Target {
-    let Ok(glance) = wire::glance(datagram) else {
+    let Ok(header) = wire::peek(datagram) else {
         return Target::Own;
     };
-    let id = match (glance.kind, glance.dcid) {
+    let id = match (header.kind, header.dcid) {
         // It carries the peer's ID.
         (Kind::Unknown, _) if !wire::is_sealed(datagram) => return Target::All,
         (_, Some(id)) => id.get(),
@@ -151,7 +151,7 @@ fn target(predecessors: &[Arc<Predecessor>], datagram: &[u8]) -> Target {
             return Target::All;
         }
     };
-    if !glance.kind.is_numbered() && glance.kind != Kind::Ack {
+    if !header.kind.is_numbered() && header.kind != Kind::Ack {
         // This may be the response to a predecessor's SYN. That process announces a new connection's
         // ID just before it sends the SYN, so the announcement may still be unread.
         predecessors.iter().for_each(|it| it.update());
@@ -163,7 +163,7 @@ fn target(predecessors: &[Arc<Predecessor>], datagram: &[u8]) -> Target {
     // Only the endpoint that issued a cookie answers it. A predecessor refuses the connection,
     // which would otherwise time out.
     let has_cookie = || wire::decode(datagram).is_ok_and(|it| it.options.cookie.is_some());
-    if glance.kind.is_numbered() && !wire::is_sealed(datagram) && has_cookie() {
+    if header.kind.is_numbered() && !wire::is_sealed(datagram) && has_cookie() {
         return Target::All;
     }
     Target::Own
