@@ -149,7 +149,7 @@ pub use aqueduct_proto::{
 };
 #[doc(inline)]
 pub use aqueduct_proto::{
-    config, congestion, connection, crypto, endpoint, error, limits, time, wire,
+    config, congestion, connection, crypto, drive, endpoint, error, limits, time, wire,
 };
 #[cfg(feature = "raft")]
 #[doc(inline)]

@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig};
 use aqueduct::connection::{Carrier, Connection};
+use aqueduct::drive::{Buffer, Destination, Handshakes, OneSocket, Origin, Received, Room, flush};
 use aqueduct::endpoint::{Endpoint, Handle, Listening};
 use aqueduct::time::Time;
 use aqueduct::wire::{Batch, Meta, Slab, Transport};
-use aqueduct_proto::internal::{
-    Buffer, Destination, Handshakes, OneSocket, Origin, Received, Room, flush,
-};
 
 /// The largest UDP payload over IPv4 on Ethernet.
 pub const DATAGRAM: u16 = 1_472;

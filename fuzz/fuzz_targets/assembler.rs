@@ -5,7 +5,7 @@
 
 use aqueduct::limits::{CHUNK_BYTES, GAPS_MAX};
 use aqueduct::wire::Offset;
-use aqueduct_proto::internal::{Assembler, AssemblerError, Inserted};
+use aqueduct_proto::fuzzing::{Assembler, AssemblerError, Inserted};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use aqueduct::config::{Config, Keepalive};
 use aqueduct::connection::{ActiveOpen, Carrier, Connection, IcmpError, Linger, PassiveOpen};
+use aqueduct::drive::{Buffer, OneSocket, Received, Room, flush};
 use aqueduct::endpoint::Endpoint;
 use aqueduct::error::{CloseReason, ResetCode};
 use aqueduct::limits::{CHUNK_BYTES, DATAGRAM_BYTES_QUEUED_MAX};
@@ -17,7 +18,6 @@ use aqueduct::wire::{
     self, AckFields, Batch, ConnectionId, Flags, Kind, Meta, Offset, Opening, Options,
     PacketBuilder, PacketNumber, TruncatedNumber, Window, integrity,
 };
-use aqueduct_proto::internal::{Buffer, OneSocket, Received, Room, flush};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 

@@ -10,11 +10,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aqueduct::config::{Config, EndpointConfig};
-use aqueduct::endpoint::{Endpoint, Listening, Route};
+use aqueduct::drive::{Destination, Received};
+use aqueduct::endpoint::{Endpoint, Listening};
 use aqueduct::time::Time;
 use aqueduct::wire::{
     self, Batch, Body, ConnectionId, Kind, Meta, Opening, Options, PacketBuilder, PacketNumber,
-    Window, integrity,
+    Transport, Window, integrity,
 };
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
@@ -66,6 +67,19 @@ fn final_handshake_packet(dcid: ConnectionId, cookie: &[u8]) -> Vec<u8> {
     buffer
 }
 
+fn route(
+    endpoint: &mut Endpoint,
+    now: Time,
+    port: u16,
+    datagram: &[u8],
+    reply: &mut Batch,
+) -> Destination {
+    let (meta, mut datagram) = (meta(port), datagram.to_vec());
+    let mut received = Received::one(&mut datagram, &meta);
+    received.advance();
+    received.route(endpoint, now, Transport::Udp, reply)
+}
+
 /// Sends a SYN, and returns the connection ID and cookie from the server's SYNACK.
 fn good_cookie(endpoint: &mut Endpoint, reply: &mut Batch) -> (ConnectionId, Vec<u8>) {
     let mut buffer = [0; 256];
@@ -78,8 +92,8 @@ fn good_cookie(endpoint: &mut Endpoint, reply: &mut Batch) -> (ConnectionId, Vec
         service: 0,
     });
     let len = packet.finish();
-    let route = endpoint.handle_datagram(MINTED, &meta(PORT), &buffer[..len], reply);
-    assert!(matches!(route, Route::Reply(_)));
+    let route = route(endpoint, MINTED, PORT, &buffer[..len], reply);
+    assert!(matches!(route, Destination::Reply(_)));
     let packet = wire::decode(reply.bytes()).expect("a packet");
     let Body::SynAck(opening) = packet.body else {
         panic!("no SYNACK");
@@ -124,16 +138,15 @@ fuzz_target!(|input: Input| {
                 bytes
             }
         };
-        reply.clear();
-        match endpoint.handle_datagram(now, &meta(port), &datagram, &mut reply) {
-            Route::Arrival(..) => {
+        match route(&mut endpoint, now, port, &datagram, &mut reply) {
+            Destination::Arrival(..) => {
                 let is_in_time = now <= Time::from_millis(130_000);
                 assert!(cookie == good && dcid == cid && port == PORT && is_in_time);
                 assert!(!matches!(attempt, Attempt::Datagram(_)));
             }
-            Route::Reply(_) => assert!(reply.bytes().len() <= datagram.len()),
-            Route::Connection(..) => panic!("there is no connection"),
-            Route::Drop(_) => assert!(reply.is_empty()),
+            Destination::Reply(_) => assert!(reply.bytes().len() <= datagram.len()),
+            Destination::Connection(..) => panic!("there is no connection"),
+            Destination::Dropped(_) => assert!(reply.is_empty()),
         }
         assert!(endpoint.is_empty());
         assert_eq!(endpoint.poll_timeout(), None);

@@ -8,11 +8,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
 use aqueduct::Config;
-use aqueduct::endpoint::{Endpoint, Listening, Route};
+use aqueduct::connection::Carrier;
+use aqueduct::drive::{Destination, Handshakes, OneSocket, Received, Room, flush};
+use aqueduct::endpoint::{Endpoint, Listening};
 use aqueduct::limits::FAST_HANDSHAKES_MAX;
 use aqueduct::secure::{PrivateKey, Security};
 use aqueduct::time::Time;
-use aqueduct::wire::{Batch, Meta, integrity};
+use aqueduct::wire::{Batch, Meta, Transport, integrity};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 
 static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {
@@ -33,7 +35,8 @@ fn valid_syn() -> Vec<u8> {
     let (mut client, mut batch) = (Endpoint::new(Arc::default(), [1; 32]), Batch::new());
     let to = SocketAddr::from(([192, 0, 2, 1], 7_000));
     let (_, mut connection) = (client.connect(Time::ZERO, to, CONFIG.clone())).expect("valid");
-    connection.poll_transmit(Time::ZERO, &mut batch);
+    let mut socket = OneSocket::new(&mut batch, |_, _| Room::Full);
+    let _ = flush(&mut connection, Time::ZERO, &mut socket);
     batch.bytes().to_vec()
 }
 
@@ -55,27 +58,37 @@ libfuzzer_sys::fuzz_target!(|syns: Vec<Syn>| {
             to_ip: None,
             ecn: None,
         };
-        batch.clear();
-        let (handle, packet) = match server.handle_datagram(now, &meta, &datagram, &mut batch) {
-            Route::Arrival(arrival, packet) => {
-                let (handle, connection) = server.accept(now, arrival, CONFIG.clone());
+        let len = datagram.len();
+        let mut received = Received::one(&mut datagram, &meta);
+        received.advance();
+        let handle = match received.route(&mut server, now, Transport::Udp, &mut batch) {
+            Destination::Arrival(arrival) => {
+                let (handle, connection) =
+                    received.accept(&mut server, now, Transport::Udp, arrival, CONFIG.clone());
                 connections.insert(handle, connection);
-                (handle, packet)
+                handle
             }
-            Route::Connection(handle, packet) => (handle, packet),
-            Route::Reply(_) | Route::Drop(_) => {
-                assert!(batch.bytes().len() <= datagram.len());
+            Destination::Connection(handle) => handle,
+            Destination::Reply(_) | Destination::Dropped(_) => {
+                assert!(batch.bytes().len() <= len);
                 continue;
             }
         };
         let connection = connections.get_mut(&handle).expect("it was accepted");
-        connection.handle_packet(now, &meta, &packet, datagram.len());
-        let mut sent = 0;
-        while connection.poll_transmit(now, &mut batch).is_some() {
-            sent += batch.bytes().len();
-            batch.clear();
+        received.deliver(&mut server, connection, now, Carrier::Socket);
+        let table = Handshakes::of(&mut server);
+        while table.poll_start(now, false).is_some() {
+            if let Some(flight) = Handshakes::start(now, connection) {
+                table.on_signed(now, handle, flight);
+            }
         }
-        assert!(sent <= datagram.len() && !connection.is_open());
+        let mut sent = 0;
+        let mut socket = OneSocket::new(&mut batch, |_, batch| {
+            sent += batch.bytes().len();
+            Room::Free
+        });
+        let _ = flush(connection, now, &mut socket);
+        assert!(sent <= len && !connection.is_open());
         assert!(server.len() <= FAST_HANDSHAKES_MAX);
     }
 });

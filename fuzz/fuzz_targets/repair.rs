@@ -5,8 +5,8 @@
 
 use aqueduct::sim::content;
 use aqueduct::wire::Offset;
-use aqueduct_proto::internal::Assembler;
-use aqueduct_proto::internal::{Decoder, Encoder, Repair};
+use aqueduct_proto::fuzzing::Assembler;
+use aqueduct_proto::fuzzing::{Decoder, Encoder, Repair};
 
 /// The fuzzer's input: the start and length of a forward error correction block, the packet size,
 /// the lost packets as a bit set, and a forged repair packet.

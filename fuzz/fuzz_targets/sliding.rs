@@ -4,8 +4,8 @@
 #![no_main]
 
 use aqueduct::wire::Offset;
-use aqueduct_proto::internal::Assembler;
-use aqueduct_proto::internal::{SlidingDecoder, SlidingRepair};
+use aqueduct_proto::fuzzing::Assembler;
+use aqueduct_proto::fuzzing::{SlidingDecoder, SlidingRepair};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 
 #[derive(Arbitrary, Debug)]

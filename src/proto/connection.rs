@@ -1,18 +1,17 @@
 //! Protocol internals: the sans-I/O state machine of one connection.
 //!
 //! ```text
-//!            handle_packet, handle_timeout, handle_icmp          write, read, shutdown, ...
+//!            packets, handle_timeout, handle_icmp                write, read, shutdown, ...
 //!                        |                                               |
 //!                        v                                               v
 //!    inbound -> recovery (packets)  +  stream (bytes: a sender and a receiver)    <- application
 //!                        |
 //!                        v
-//!    outbound: poll_transmit          poll_event            poll_timeout
+//!    outbound: batches of packets          events            the next timeout
 //! ```
 //!
-//! A driver must keep the contracts of `docs/ARCHITECTURE.md`. One that uses these calls flushes by
-//! polling transmits and then events until there are none, and then the timeout. The
-//! output depends only on the configuration, seed and inputs.
+//! A driver passes packets in and takes them out through [`drive`](crate::drive). The output depends
+//! only on the configuration, seed and inputs.
 
 mod absence;
 mod ack;
@@ -34,7 +33,6 @@ mod path_metrics;
 mod reachability;
 mod receive_limit;
 mod secure;
-mod single_socket;
 mod stats;
 mod trace;
 
@@ -60,7 +58,7 @@ use crate::wire::{ConnectionId, Ecn, PacketNumber, Window};
 use ack::Acks;
 use ack::imm::Imm;
 use datagrams::Datagrams;
-use event::Pending;
+use event::{Pending, RareEvents};
 use fec::Fec;
 use handshake::open::Rendezvous;
 use handshake::{Handshake, SynSent};
@@ -73,7 +71,6 @@ use stats::info::Counters;
 use stats::limits::Limits;
 
 pub use self::lifecycle::TcpState;
-#[doc(hidden)]
 pub use crate::reach::{
     Absence, Carrier, Carriers, LinkAction, LinkError, LinkId, LinkState, PathClass, PeerId, Trial,
     TrialError,
@@ -81,21 +78,17 @@ pub use crate::reach::{
 pub use crate::recovery::EcnState;
 pub use crate::stream::budget::Budget;
 pub use application::{ReadError, WriteError};
-#[doc(hidden)]
 pub use carriers::CarrierUse;
 pub use close::Linger;
 pub use datagrams::DatagramError;
-#[doc(hidden)]
 pub use event::Readiness;
-pub use event::{CloseRecord, Event, LastAck};
+pub use event::{CloseRecord, LastAck};
 pub use memory::stall::Eviction;
 pub use packed::Packed;
 pub(crate) use path_metrics::PathMetrics;
-#[doc(hidden)]
 pub use receive_limit::Inflow;
 pub(crate) use secure::{FragmentSet, HELLO_BYTES_MAX};
 pub use stats::info::Info;
-#[doc(hidden)]
 pub use stats::info::Load;
 
 /// The parameters from which a server creates a connection, once the third packet of the handshake
@@ -391,19 +384,16 @@ impl Connection {
         }
     }
 
-    /// Returns the next pending event, if any.
-    #[inline]
-    pub fn poll_event(&mut self) -> Option<Event> {
-        self.pending.take()
+    pub(crate) fn take_rare_events(&mut self) -> RareEvents {
+        self.pending.take_rare()
     }
 
-    /// Takes the pending events that have no data, all at once.
     #[inline]
     pub(crate) fn take_readiness(&mut self) -> Readiness {
         self.pending.take_readiness()
     }
 
-    /// Returns false if there is no other event, and nothing to do for [`Connection::take_absence`],
+    /// Returns false if there is no rare event, and nothing to do for [`Connection::take_absence`],
     /// [`Connection::take_path_metrics`] and [`Connection::write_trace`].
     #[inline]
     pub(crate) fn has_news(&self) -> bool {

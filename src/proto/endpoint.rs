@@ -36,7 +36,7 @@ mod network;
 mod offer;
 pub(crate) mod peers;
 mod random;
-mod route;
+pub(crate) mod route;
 mod shard;
 mod stateless;
 pub(crate) mod table;
@@ -52,15 +52,14 @@ pub use self::connect_error::ConnectError;
 use self::cookie::Cookies;
 pub use self::drop_reason::DropReason;
 use self::drop_reason::Drops;
-use self::handshakes::{Handshakes, Signing};
+use self::handshakes::Handshakes;
 use self::memory::Stalled;
 use self::network::Network;
 use self::offer::Offer;
 use self::peers::Peers;
 use self::random::{Random, connection_id, first_number};
-use self::route::Incoming;
+use self::route::{Destination, Incoming};
 use self::shard::Shard;
-#[doc(hidden)]
 pub use self::stateless::is_reflector;
 use self::stateless::{ReplyLimiter, is_unicast};
 use self::table::{CreatedBy, Entry, KeyedHasher, Table};
@@ -70,7 +69,7 @@ use crate::connection::{ActiveOpen, Budget, CloseRecord, Connection, PassiveOpen
 use crate::limits::SPENT_MAX;
 use crate::time::Time;
 use crate::wire::{
-    self, Batch, Body, ConnectionId, Kind, Meta, Packet, Transmit, Transport, TruncatedNumber,
+    self, Batch, Body, ConnectionId, Kind, Meta, Packet, Transport, TruncatedNumber,
 };
 
 /// Identifies a connection within one endpoint. A handle is never reused.
@@ -92,20 +91,6 @@ pub enum Listening {
     Yes,
     /// The listener's backlog is full. Handshake packets are dropped, and clients retry.
     Full,
-}
-
-/// What the driver must do with a received datagram.
-#[derive(Debug)]
-pub enum Route<'d> {
-    /// Pass the packet to this connection.
-    Connection(Handle, Packet<'d>),
-    /// The packet completes a handshake with a valid cookie. Before handling the next datagram,
-    /// either call [`Endpoint::accept`] and pass the packet to the new connection, or drop it.
-    Arrival(Arrival, Packet<'d>),
-    /// Send the response that was written to the batch.
-    Reply(Transmit),
-    /// The datagram was dropped.
-    Drop(DropReason),
 }
 
 /// An incoming connection that has completed its handshake and can be accepted.
@@ -148,41 +133,7 @@ pub struct Quoted {
 
 /// The protocol state shared by the connections of one UDP socket.
 ///
-/// This example exchanges the first two packets of a handshake without a network:
-///
-/// ```
-/// # use aqueduct_proto as aqueduct;
-/// use std::sync::Arc;
-///
-/// use aqueduct::config::{Config, EndpointConfig};
-/// use aqueduct::endpoint::{Endpoint, Listening, Route};
-/// use aqueduct::time::Time;
-/// use aqueduct::wire::{Batch, Meta};
-///
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let config = Arc::new(Config::new());
-/// let mut client = Endpoint::new(Arc::new(EndpointConfig::new()), [1; 32]);
-/// let mut server = Endpoint::new(Arc::new(EndpointConfig::new()), [2; 32]);
-/// server.set_listening(Listening::Yes, &config);
-///
-/// let now = Time::ZERO;
-/// let (handle, mut connection) = client.connect(now, "192.0.2.2:4000".parse()?, config)?;
-/// let mut batch = Batch::new();
-/// connection.poll_transmit(now, &mut batch).expect("a SYN is due");
-///
-/// let client_address = "192.0.2.1:5000".parse()?;
-/// let meta = Meta { from: client_address, to_ip: None, ecn: None };
-/// let mut answer = Batch::new();
-/// let route = server.handle_datagram(now, &meta, batch.bytes(), &mut answer);
-/// assert!(matches!(route, Route::Reply(transmit) if transmit.to == client_address));
-/// assert!(server.is_empty(), "the server remembers nothing");
-///
-/// let meta = Meta { from: "192.0.2.2:4000".parse()?, to_ip: None, ecn: None };
-/// let route = client.handle_datagram(now, &meta, answer.bytes(), &mut Batch::new());
-/// assert!(matches!(route, Route::Connection(to, _) if to == handle));
-/// # Ok(())
-/// # }
-/// ```
+/// A driver passes datagrams to it with [`Received`](crate::drive::Received).
 #[derive(Debug)]
 pub struct Endpoint {
     config: Arc<EndpointConfig>,
@@ -333,63 +284,29 @@ impl Endpoint {
         ))
     }
 
-    /// Routes a received datagram. Any response is written to `reply`, which must be empty.
-    #[inline]
-    pub fn handle_datagram<'d>(
-        &mut self,
-        now: Time,
-        meta: &Meta,
-        datagram: &'d [u8],
-        reply: &mut Batch,
-    ) -> Route<'d> {
-        self.handle_packet_over(Transport::Udp, now, meta, datagram, reply)
-    }
-
-    /// Like [`Endpoint::handle_datagram`], for a packet that may have arrived over TCP.
-    pub(crate) fn handle_packet_over<'d>(
+    /// Routes a datagram, which its connection has yet to verify. Any response is written to
+    /// `reply`, which must be empty.
+    pub(crate) fn route_packet(
         &mut self,
         transport: Transport,
         now: Time,
         meta: &Meta,
-        datagram: &'d [u8],
+        datagram: &[u8],
         reply: &mut Batch,
-    ) -> Route<'d> {
-        let route = self.route_packet(transport, now, meta, datagram, reply);
-        // The caller cannot defer a handshake, so it gets only those that may sign at once.
-        if matches!(route, Route::Arrival(..))
-            && self.offer.is_secure()
-            && !(self.handshakes).make_room_to_sign(now, Network::of(meta.from.ip()))
-        {
-            return Route::Drop(self.on_dropped(DropReason::BacklogFull, meta, datagram));
-        }
-        route
-    }
-
-    /// Routes a packet for a driver that defers TLS handshakes.
-    pub(crate) fn route_packet<'d>(
-        &mut self,
-        transport: Transport,
-        now: Time,
-        meta: &Meta,
-        datagram: &'d [u8],
-        reply: &mut Batch,
-    ) -> Route<'d> {
+    ) -> Destination {
         debug_assert!(reply.is_empty(), "the reply batch must be empty");
-        let route = match self.addressee(datagram) {
-            Some(handle) => self.verify(now, meta, datagram, |packet| {
-                Route::Connection(handle, packet.clone())
-            }),
-            None => self
-                .route(&mut Incoming {
-                    now,
-                    meta,
-                    transport,
-                    datagram,
-                    reply,
-                })
-                .map_err(|reason| self.on_dropped(reason, meta, datagram)),
-        };
-        route.unwrap_or_else(Route::Drop)
+        if let Some(handle) = self.addressee(datagram) {
+            return Destination::Connection(handle);
+        }
+        let destination = self.route(&mut Incoming {
+            now,
+            meta,
+            transport,
+            datagram,
+            reply,
+        });
+        destination
+            .unwrap_or_else(|reason| Destination::Dropped(self.on_dropped(reason, meta, datagram)))
     }
 
     /// Checks and decodes an unencrypted datagram for a live connection, and passes it to `handle`.
@@ -433,34 +350,22 @@ impl Endpoint {
     }
 
     /// Creates the connection for a completed incoming handshake.
-    pub fn accept(
+    pub(crate) fn accept(
         &mut self,
         now: Time,
         arrival: Arrival,
         config: Arc<Config>,
-    ) -> (Handle, Connection) {
-        self.accept_with(now, arrival, config, Signing::AtOnce)
-    }
-
-    pub(crate) fn accept_with(
-        &mut self,
-        now: Time,
-        arrival: Arrival,
-        config: Arc<Config>,
-        signing: Signing,
     ) -> (Handle, Connection) {
         let fast = arrival.fast.clone();
         let (handle, open, seed) = self.admit(arrival);
         if config.is_secure() {
             let network = Network::of(open.remote.ip());
-            (self.handshakes).insert(now, handle, network, signing, fast.is_some());
+            (self.handshakes).insert(now, handle, network, fast.is_some());
         }
         let cached = self.peers.hint(now, open.remote.ip(), open.incarnation);
         let mut connection = Connection::accept_cached(now, open, config, seed, cached);
         connection.set_incarnation(self.incarnation);
-        if signing == Signing::Deferred {
-            connection.defer_tls();
-        }
+        connection.defer_tls();
         if let Some(fast) = fast {
             connection.accept_hello(now, &fast.hello, fast.cookie);
         }
@@ -468,16 +373,12 @@ impl Endpoint {
     }
 
     /// Returns the connection that an encrypted datagram is addressed to.
-    ///
-    /// A driver that supports secure mode calls this first, and passes such a datagram to
-    /// [`Connection::handle_sealed`] instead of [`Endpoint::handle_datagram`]. An accepted secure
-    /// connection has an authenticated peer only once it [is open](Connection::is_open).
-    pub fn find_sealed(&mut self, datagram: &[u8]) -> Option<Handle> {
+    pub(crate) fn find_sealed(&mut self, datagram: &[u8]) -> Option<Handle> {
         self.find(wire::sealed::destination(datagram)?)
     }
 
     /// Stores the result of [`Connection::take_sealed_ack`] in the connection's TIME_WAIT entry.
-    pub fn set_sealed_ack(&mut self, local_cid: ConnectionId, ack: Box<[u8]>) {
+    pub(crate) fn set_sealed_ack(&mut self, local_cid: ConnectionId, ack: Box<[u8]>) {
         self.time_wait.set_sealed_ack(local_cid, ack);
     }
 
@@ -510,7 +411,7 @@ impl Endpoint {
     }
 
     /// Records the peer's connection ID, once the handshake has revealed it.
-    pub fn on_opened(&mut self, handle: Handle, peer_cid: ConnectionId) {
+    pub(crate) fn on_opened(&mut self, handle: Handle, peer_cid: ConnectionId) {
         self.table.set_peer(handle, peer_cid);
         self.handshakes.on_opened(handle);
     }

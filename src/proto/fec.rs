@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use decoder::Decoder;
 pub use encoder::Encoder;
-pub use format::{Block, Repair};
+pub use format::Repair;
 pub(crate) use redundancy::repair_packets;
 pub(crate) use restorer::{Incoming, Restorer};
 pub(crate) use schedule::{Due, Flight, Schedule};

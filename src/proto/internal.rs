@@ -1,16 +1,16 @@
-//! What only aqueduct's own drivers and fuzzers use. It may change in any release.
+//! What only aqueduct's own crates use. It may change in any release.
 
-mod host;
+use crate::config::Config;
+use crate::error::SecureError;
 
-pub use self::host::config_for_host;
-pub use crate::drive::{
-    Buffer, Delivery, Destination, Flushed, News, OneSocket, Received, Room, SendOutcome, Sockets,
-    flush, poll_probe,
-};
-pub use crate::endpoint::handshakes::{Handshakes, SignedFlight};
-pub use crate::endpoint::peers::{Origin, Peers, Report, Sighting};
-pub use crate::endpoint::table::local_cid;
-pub use crate::fec::sliding::{SlidingDecoder, SlidingRepair};
-pub use crate::fec::{Block, Decoder, Encoder, Repair};
-pub use crate::recovery::{PacerLock, PeerPacer};
-pub use crate::stream::{Assembler, AssemblerError, Inserted};
+/// Returns a copy of `config` that verifies `host`, or `None` if it does not verify hosts.
+///
+/// # Errors
+/// Fails if no certificate can be valid for `host`.
+pub fn config_for_host(config: &Config, host: &str) -> Result<Option<Config>, SecureError> {
+    let Some(security) = &config.security else {
+        return Ok(None);
+    };
+    let provider = security.for_host(host)?;
+    Ok(provider.map(|it| config.clone().with_provider(it)))
+}

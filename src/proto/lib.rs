@@ -2,7 +2,8 @@
 //!
 //! This crate opens no socket, reads no clock and takes all randomness from a seed, so the same
 //! code runs on sockets, in the simulator and under a fuzzer. [`connection`] is the state machine
-//! of one connection, and [`endpoint`] routes packets to connections.
+//! of one connection, [`endpoint`] routes packets to connections, and [`drive`] connects both to
+//! sockets.
 //!
 //! Its only I/O is for qlog traces: with the `trace` feature, it creates and writes their files if
 //! the configuration asks for them.
@@ -17,10 +18,13 @@ pub mod config;
 pub mod congestion;
 pub mod connection;
 pub mod crypto;
-mod drive;
+pub mod drive;
 pub mod endpoint;
 pub mod error;
+#[cfg_attr(not(fuzzing), expect(unreachable_pub, reason = "`fuzzing` exports it"))]
 mod fec;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 #[doc(hidden)]
 pub mod internal;
 pub mod limits;

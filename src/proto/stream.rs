@@ -6,7 +6,8 @@
 //! A connection changes them only through the private `Sender` and `Receiver`, each of which owns one
 //! direction of its stream.
 
-mod assembler;
+#[cfg_attr(not(fuzzing), expect(unreachable_pub, reason = "`fuzzing` exports it"))]
+pub(crate) mod assembler;
 pub(crate) mod budget;
 mod chunks;
 mod credit;
@@ -18,7 +19,7 @@ mod slab_refs;
 mod store;
 mod wake;
 
-pub use assembler::{Assembler, AssemblerError, Inserted};
+pub(crate) use assembler::Assembler;
 pub(crate) use credit::{RecvCredit, SendCredit};
 pub(crate) use half::{RecvHalf, SendHalf};
 pub(crate) use receiver::{NoData, ReceiveConditions, Receiver, Refusal, Truncation};

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use aqueduct_proto::internal::{PacerLock, PeerPacer};
+use aqueduct_proto::drive::{PacerLock, PeerPacer};
 
 #[derive(Debug, Default)]
 struct PacerMutex(Mutex<PeerPacer>);

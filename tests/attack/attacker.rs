@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig};
-use aqueduct::connection::{Connection, Event};
-use aqueduct::endpoint::{Endpoint, Handle, Listening, Route};
+use aqueduct::connection::{Carrier, Connection};
+use aqueduct::drive::{Destination, OneSocket, Origin, Received, Room, flush};
+use aqueduct::endpoint::{Endpoint, Handle, Listening};
 use aqueduct::limits::SYN_BYTES;
 use aqueduct::time::Time;
 use aqueduct::wire::{
     AckFields, Batch, Body, ConnectionId, Flags, Kind, Meta, Offset, Opening, Options,
-    PacketBuilder, PacketNumber, Window, decode,
+    PacketBuilder, PacketNumber, Transport, Window, decode,
 };
 
 /// A listening endpoint and its connections, driven directly by the test.
@@ -74,52 +75,42 @@ impl Server {
             to_ip: None,
             ecn: None,
         };
-        self.reply.clear();
-        match self
-            .endpoint
-            .handle_datagram(self.now, &meta, datagram, &mut self.reply)
-        {
-            Route::Connection(handle, packet) => {
-                let connection = self
-                    .connections
-                    .get_mut(&handle)
-                    .expect("a routed handle is live");
-                connection.handle_packet(self.now, &meta, &packet, datagram.len());
-                self.drain(handle)
-            }
-            Route::Arrival(arrival, packet) => {
-                let config = Arc::clone(&self.config);
-                let (handle, mut connection) = self.endpoint.accept(self.now, arrival, config);
-                connection.handle_packet(self.now, &meta, &packet, datagram.len());
-                self.connections.insert(handle, connection);
-                self.drain(handle)
-            }
-            Route::Reply(_) => self.reply.datagrams().map(<[u8]>::to_vec).collect(),
-            Route::Drop(_) => Vec::new(),
+        let (now, endpoint, mut datagram) = (self.now, &mut self.endpoint, datagram.to_vec());
+        let mut received = Received::one(&mut datagram, &meta);
+        if received.advance().is_none() {
+            return Vec::new();
         }
+        let handle = match received.route(endpoint, now, Transport::Udp, &mut self.reply) {
+            Destination::Connection(handle) => handle,
+            Destination::Arrival(arrival) => {
+                let config = Arc::clone(&self.config);
+                let (handle, connection) =
+                    received.accept(endpoint, now, Transport::Udp, arrival, config);
+                self.connections.insert(handle, connection);
+                handle
+            }
+            Destination::Reply(_) => return self.reply.datagrams().map(<[u8]>::to_vec).collect(),
+            Destination::Dropped(_) => return Vec::new(),
+        };
+        let connection = self.connections.get_mut(&handle);
+        let connection = connection.expect("a routed handle is live");
+        received.deliver(endpoint, connection, now, Carrier::Socket);
+        self.drain(handle)
     }
 
-    /// Returns all packets that the connection has ready to send, and handles its events.
+    /// Flushes the connection, and returns the packets that it has sent.
     pub(crate) fn drain(&mut self, handle: Handle) -> Vec<Vec<u8>> {
         let mut out = Vec::new();
         let Some(connection) = self.connections.get_mut(&handle) else {
             return out;
         };
-        self.batch.clear();
-        while connection
-            .poll_transmit(self.now, &mut self.batch)
-            .is_some()
-        {
-            out.extend(self.batch.datagrams().map(<[u8]>::to_vec));
-            self.batch.clear();
-        }
-        while let Some(event) = connection.poll_event() {
-            match event {
-                Event::Opened { peer_cid } => self.endpoint.on_opened(handle, peer_cid),
-                Event::Stalled(since) => self.endpoint.on_stalled(handle, since),
-                Event::Closed(time_wait) => self.endpoint.remove(self.now, handle, time_wait),
-                _ => {}
-            }
+        let mut socket = OneSocket::new(&mut self.batch, |_, batch| {
+            out.extend(batch.datagrams().map(<[u8]>::to_vec));
+            Room::Free
+        });
+        if let Some(news) = flush(connection, self.now, &mut socket).news {
+            let connection = (handle, connection);
+            news.apply(self.now, &mut self.endpoint, connection, Origin::default());
         }
         out
     }

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::Config;
+use aqueduct::connection::Carrier;
 use aqueduct::crypto::{Provider, Side};
-use aqueduct::endpoint::{Endpoint, Listening, Route};
+use aqueduct::drive::{Destination, Handshakes, OneSocket, Received, Room, flush};
+use aqueduct::endpoint::{Endpoint, Listening};
 use aqueduct::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKE_LIFE};
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{ConnectionKey, Fate, Link, Loss, Sim};
 use aqueduct::time::Time;
-use aqueduct::wire::{self, Batch, Kind, Meta};
+use aqueduct::wire::{self, Batch, Kind, Meta, Transport};
 use aqueduct_secure::rustls::NamedGroup::{X25519, secp256r1, secp384r1};
 use aqueduct_secure::{Security, default_provider};
 use aqueduct_testkit::tier;
@@ -102,7 +104,8 @@ fn syn(config: &Config, seed: u8) -> Vec<u8> {
         .connect(Time::ZERO, to, Arc::new(config.clone()))
         .unwrap();
     let mut batch = Batch::new();
-    connection.poll_transmit(Time::ZERO, &mut batch).unwrap();
+    let mut socket = OneSocket::new(&mut batch, |_, _| Room::Full);
+    let _ = flush(&mut connection, Time::ZERO, &mut socket);
     batch.bytes().to_vec()
 }
 
@@ -121,24 +124,31 @@ fn spoofed_syns_cause_bounded_state_and_no_amplification() {
         let meta = Meta { from, to_ip, ecn };
         // The first SYN and each duplicate must pay for their own responses.
         for _ in 0..3 {
-            batch.clear();
-            let packet = match server.handle_datagram(Time::ZERO, &meta, &syn, &mut batch) {
-                Route::Arrival(arrival, packet) => {
-                    connections.push(server.accept(Time::ZERO, arrival, config.clone()).1);
-                    packet
+            let (now, mut syn) = (Time::ZERO, syn.clone());
+            let mut received = Received::one(&mut syn, &meta);
+            received.advance();
+            match received.route(&mut server, now, Transport::Udp, &mut batch) {
+                Destination::Arrival(arrival) => {
+                    let (udp, config) = (Transport::Udp, config.clone());
+                    connections.push(received.accept(&mut server, now, udp, arrival, config).1);
                 }
-                Route::Connection(_, packet) => packet,
-                route => {
-                    assert!(matches!(route, Route::Reply(_)) && batch.bytes().len() <= 256);
+                Destination::Connection(_) => {}
+                other => {
+                    assert!(matches!(other, Destination::Reply(_)) && batch.bytes().len() <= 256);
                     continue;
                 }
-            };
-            let (connection, mut sent) = (connections.last_mut().unwrap(), Vec::new());
-            connection.handle_packet(Time::ZERO, &meta, &packet, syn.len());
-            while connection.poll_transmit(Time::ZERO, &mut batch).is_some() {
-                sent.push(batch.bytes().len());
-                batch.clear();
             }
+            let (connection, mut sent) = (connections.last_mut().unwrap(), Vec::new());
+            received.deliver(&mut server, connection, now, Carrier::Socket);
+            let table = Handshakes::of(&mut server);
+            while let Some(handle) = table.poll_start(now, false) {
+                table.on_signed(now, handle, Handshakes::start(now, connection).unwrap());
+            }
+            let mut socket = OneSocket::new(&mut batch, |_, batch| {
+                sent.push(batch.bytes().len());
+                Room::Free
+            });
+            let _ = flush(connection, now, &mut socket);
             assert!(
                 sent.len() > 1 && sent.iter().sum::<usize>() <= syn.len(),
                 "{sent:?}"

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use aqueduct::Config;
+use aqueduct::connection::Carrier;
+use aqueduct::drive::{Buffer, Received};
+use aqueduct::endpoint::Endpoint;
 use aqueduct::error::{CloseReason, ResetCode};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Fate, Link, Loss, Reorder, Rng, content, seed};
@@ -223,7 +226,7 @@ fn a_batch_of_cleartext_data_is_counted_as_rejected() {
         packet.payload(b"8 bytes.");
         packet.finish();
     }
-    let packets = wire::PacketRun::after(&batch[..40], &batch[40..]).unwrap();
+    assert!(wire::PacketRun::after(&batch[..40], &batch[40..]).is_some());
     let meta = wire::Meta {
         from: path.sim.address(path.server),
         to_ip: None,
@@ -231,10 +234,13 @@ fn a_batch_of_cleartext_data_is_counted_as_rejected() {
     };
     let rejected = path.sim.with(key, |io| {
         let (now, before) = (io.now(), io.info().packets_rejected);
-        io.connection().handle_packet_run(now, &meta, &packets);
+        let mut received = Received::new(Buffer::Bytes(&mut batch), 40, &meta);
+        received.advance();
+        let mut endpoint = Endpoint::new(Default::default(), [0; 32]);
+        received.deliver(&mut endpoint, io.connection(), now, Carrier::Socket);
         io.info().packets_rejected - before
     });
-    assert_eq!(rejected, Some(3));
+    assert_eq!(rejected, Some(4));
 }
 
 #[test]

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aqueduct_proto::connection::Eviction;
-use aqueduct_proto::internal::{Handshakes, Received};
+use aqueduct_proto::drive::{Handshakes, Received};
 use aqueduct_proto::time::Time;
 
 use self::routes::{Routes, Via};

@@ -28,9 +28,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aqueduct_proto::connection::{CloseRecord, Connection};
+use aqueduct_proto::drive::{Handshakes, Peers};
 use aqueduct_proto::endpoint::{self, ConnectError, Handle, Listening};
 use aqueduct_proto::error::ResetCode;
-use aqueduct_proto::internal::{Handshakes, Peers};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Batch;
 

@@ -71,7 +71,6 @@ impl Connection {
     /// Makes port-unreachable errors end the connection within four RTTs, unless the application
     /// has set [`Config::with_unreachable_timeout`](crate::Config::with_unreachable_timeout). For
     /// layers that fail over to another peer.
-    #[doc(hidden)]
     pub fn prefer_fast_failure(&mut self) {
         self.reach.prefer_fast_failure();
     }

@@ -252,7 +252,6 @@ impl Connection {
     }
 
     /// Requests an event when the connection becomes writable, as if a write had been blocked.
-    #[doc(hidden)]
     pub fn wait_for_room(&mut self) {
         self.sender.wait_for_room();
     }

@@ -17,7 +17,6 @@ impl Connection {
 
     /// Returns the carrier in use, and the one for the last batch of
     /// [`Connection::poll_transmit`].
-    #[doc(hidden)]
     #[inline]
     pub fn carriers(&self) -> CarrierUse {
         CarrierUse {
@@ -71,14 +70,12 @@ impl Connection {
     }
 
     /// Turns failover on. Each flush must then start with [`Connection::poll_trial`].
-    #[doc(hidden)]
     pub fn enable_failover(&mut self) {
         self.reach.routing.enable_failover();
     }
 
     /// Handles the news that this host would now send from another local address, or has a route
     /// again. A PROBE checks the carrier in use, and an outage continues with a trial at once.
-    #[doc(hidden)]
     pub fn handle_new_route(&mut self, now: Time) {
         self.recovery.share_move(now);
         self.with_reach(now, |reach, cx| reach.on_new_route(&cx.is));
@@ -119,7 +116,6 @@ impl Connection {
     /// `transport` is that of the packet from which a server accepted the connection.
     ///
     /// Each flush must then call [`Connection::poll_links`] and [`Connection::set_link_state`].
-    #[doc(hidden)]
     pub fn enable_tcp(&mut self, transport: Transport) {
         let first = match self.config.tcp() {
             _ if self.rendezvous.is_some() => return,
@@ -146,7 +142,6 @@ impl Connection {
     }
 
     /// Handles the local address of a link that has connected, or the error that has ended a link.
-    #[doc(hidden)]
     pub fn handle_link(&mut self, now: Time, link: Carrier, event: Result<SocketAddr, LinkError>) {
         if self.phase != Phase::Closed && self.reach.routing.has_carrier(link) {
             self.with_reach(now, |reach, cx| reach.on_link(link, event, cx));
@@ -159,13 +154,11 @@ impl Connection {
     }
 
     /// Returns whether the driver must keep the link to `remote`.
-    #[doc(hidden)]
     pub fn needs_link(&self, remote: SocketAddr) -> bool {
         self.reach.routing.candidate_link().is_some() || self.reach.path().has_tcp_route(remote)
     }
 
     /// Returns whether a server has a use for the link from `remote`.
-    #[doc(hidden)]
     pub fn accepts_link(&self, remote: SocketAddr) -> bool {
         self.reach.routing.has_carrier(Carrier::Accepted)
             && self.phase != Phase::Closed
@@ -173,7 +166,6 @@ impl Connection {
     }
 
     /// Returns the local address of the link over which the connection was opened.
-    #[doc(hidden)]
     pub fn first_link_addr(&self) -> Option<SocketAddr> {
         self.reach.routing.first_link_addr()
     }

@@ -205,7 +205,6 @@ impl Connection {
         self.datagrams.stop();
         self.recovery.count_final_losses(self.latest);
         self.recovery.clear();
-        self.pending.delivered = true;
         let record = match self.fin_order {
             FinOrder::OursFirst => CloseRecord::TimeWait(self.last_ack()),
             FinOrder::TheirsFirst | FinOrder::None => CloseRecord::Spent,

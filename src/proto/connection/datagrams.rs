@@ -272,7 +272,7 @@ impl Connection {
         self.datagrams.queues().counts.unread += if self.released || !has_room {
             1
         } else {
-            self.pending.readable = true;
+            self.pending.wake_reader();
             self.datagrams.queues().arrived.push(data)
         };
         true

@@ -7,32 +7,6 @@ use crate::stream::Wake;
 use crate::time::Time;
 use crate::wire::{ConnectionId, Offset, PacketNumber};
 
-/// A change that the driver must pass on to the endpoint, or to waiting threads or tasks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
-    /// The handshake has completed. Pass the peer's ID to [`crate::endpoint::Endpoint::on_opened`].
-    Opened {
-        /// The peer's connection ID.
-        peer_cid: ConnectionId,
-    },
-    /// `read` may now return data, the end of the stream, or an error.
-    Readable,
-    /// `write` may now accept data or return an error.
-    Writable,
-    /// Sent data was acknowledged, or read by the peer's application. Check `is_all_acked` again.
-    Delivered,
-    /// The connection failed. Wake all waiting threads and tasks.
-    Failed(CloseReason),
-    /// The connection has been stalled since the given time: too little of its buffered data was
-    /// read or acknowledged. Call [`crate::endpoint::Endpoint::on_stalled`], so that the endpoint
-    /// can evict the connection when memory is short. A server also reports this when it has refused
-    /// a TLS handshake, and keeps the connection only to repeat its alert.
-    Stalled(Time),
-    /// The connection will send and receive no more packets. Remove it with
-    /// [`crate::endpoint::Endpoint::remove`]. Received data stays readable.
-    Closed(CloseRecord),
-}
-
 /// The record that an endpoint keeps of a closed connection, such as its TIME_WAIT state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseRecord {
@@ -65,48 +39,53 @@ pub struct LastAck {
     pub three_pto: std::time::Duration,
 }
 
-/// The events that have not been polled yet. Each kind is stored at most once, which bounds memory.
-#[derive(Debug, Default, PartialEq, Eq)]
+/// The events that no flush has taken yet. Each kind is stored at most once, which bounds memory.
+#[derive(Debug, Default)]
 pub(super) struct Pending {
-    pub readable: bool,
-    pub writable: bool,
-    pub delivered: bool,
+    ready: Readiness,
     /// Allocated only while it holds an event, so that each flush checks a single word.
     rare: Option<Box<RareEvents>>,
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct RareEvents {
+/// The events that concern the endpoint.
+#[derive(Debug, Default)]
+pub(crate) struct RareEvents {
+    /// The handshake has completed, and this is the peer's ID.
     pub opened: Option<ConnectionId>,
     pub failed: Option<CloseReason>,
+    /// Too little of the buffered data was read or acknowledged since this time. A server also
+    /// reports it when it has refused a TLS handshake, and stays only to repeat its alert.
     pub stalled: Option<Time>,
+    /// The connection will send and receive no more packets. Received data stays readable.
     pub closed: Option<CloseRecord>,
 }
 
-/// The events `Readable`, `Writable` and `Delivered`, which nearly every packet causes.
-#[doc(hidden)]
+/// The application's operations that can continue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
+    /// A read may now return data, the end of the stream, or an error.
     pub readable: bool,
+    /// A write may now accept data or return an error.
     pub writable: bool,
+    /// Sent data was acknowledged, or read by the peer's application.
     pub delivered: bool,
 }
 
 impl Pending {
     #[inline]
     pub(super) fn wake(&mut self, wake: Wake) {
-        self.readable |= wake.reader;
-        self.writable |= wake.writer;
-        self.delivered |= wake.delivery;
+        self.ready.readable |= wake.reader;
+        self.ready.writable |= wake.writer;
+        self.ready.delivered |= wake.delivery;
+    }
+
+    pub(super) fn wake_reader(&mut self) {
+        self.ready.readable = true;
     }
 
     #[inline]
     pub(super) fn take_readiness(&mut self) -> Readiness {
-        Readiness {
-            readable: std::mem::take(&mut self.readable),
-            writable: std::mem::take(&mut self.writable),
-            delivered: std::mem::take(&mut self.delivered),
-        }
+        std::mem::take(&mut self.ready)
     }
 
     #[inline]
@@ -116,33 +95,7 @@ impl Pending {
 
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        !(self.readable || self.writable || self.delivered || self.has_rare_event())
-    }
-
-    /// Removes the next event. `Opened` comes first, and `Closed` last.
-    #[inline]
-    pub(super) fn take(&mut self) -> Option<Event> {
-        if self.is_empty() {
-            return None;
-        }
-        if let Some(peer_cid) = self.take_rare(|it| it.opened.take()) {
-            return Some(Event::Opened { peer_cid });
-        }
-        if std::mem::take(&mut self.readable) {
-            return Some(Event::Readable);
-        }
-        if std::mem::take(&mut self.writable) {
-            return Some(Event::Writable);
-        }
-        if std::mem::take(&mut self.delivered) {
-            return Some(Event::Delivered);
-        }
-        self.take_rare(|it| {
-            let failed = it.failed.take().map(Event::Failed);
-            failed
-                .or_else(|| it.stalled.take().map(Event::Stalled))
-                .or_else(|| it.closed.take().map(Event::Closed))
-        })
+        self.ready == Readiness::default() && !self.has_rare_event()
     }
 
     /// Returns the rare events, for the caller to set one.
@@ -151,9 +104,7 @@ impl Pending {
         self.rare.get_or_insert_default()
     }
 
-    fn take_rare<T>(&mut self, take: impl FnOnce(&mut RareEvents) -> Option<T>) -> Option<T> {
-        let taken = take(self.rare.as_mut()?);
-        self.rare.take_if(|it| **it == RareEvents::default());
-        taken
+    pub(super) fn take_rare(&mut self) -> RareEvents {
+        self.rare.take().map(|it| *it).unwrap_or_default()
     }
 }

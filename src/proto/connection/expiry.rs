@@ -61,7 +61,6 @@ impl Connection {
     }
 
     /// Returns whether no timer remains except for the idle probe, which never stops by itself.
-    #[doc(hidden)]
     pub fn is_at_rest(&self) -> bool {
         let awaits_ack = self.is_in_flight() && self.reach.probe_reason() != ProbeReason::Idle;
         let is_busy = awaits_ack || self.has_data_outstanding() || self.acks.is_pending();

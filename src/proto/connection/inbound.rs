@@ -57,19 +57,25 @@ impl Connection {
     /// the first `len` bytes of `slab`. The connection may then keep references into `slab` instead
     /// of copying their data.
     #[inline]
-    pub fn begin_receive_batch(&mut self, slab: &Arc<Slab>, len: usize) {
+    pub(crate) fn begin_receive_batch(&mut self, slab: &Arc<Slab>, len: usize) {
         self.receiver.begin_batch(slab, len);
     }
 
     /// Ends the receive batch that [`Connection::begin_receive_batch`] started.
     #[inline]
-    pub fn end_receive_batch(&mut self) {
+    pub(crate) fn end_receive_batch(&mut self) {
         self.receiver.end_batch();
     }
 
     /// Handles an unencrypted datagram of `len` bytes whose checksum has been verified.
     #[inline]
-    pub fn handle_packet(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
+    pub(crate) fn handle_packet(
+        &mut self,
+        now: Time,
+        meta: &Meta,
+        packet: &Packet<'_>,
+        len: usize,
+    ) {
         let is_handled = self.is_secure() && self.on_unsealed(now, meta, packet, len);
         if !is_handled {
             self.process_packet(now, meta, packet, len);

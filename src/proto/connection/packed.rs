@@ -86,7 +86,6 @@ impl Connection {
 
     /// Packs an idle connection like [`Connection::pack`], but without moving it. Afterwards `self`
     /// may only be dropped or overwritten.
-    #[doc(hidden)]
     pub fn pack_in_place(&mut self) -> Packed {
         assert!(
             self.idle_since().is_some(),

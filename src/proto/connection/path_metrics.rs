@@ -17,7 +17,6 @@ use crate::recovery::{LossCounts, SharedPeer};
 use crate::time::Time;
 
 /// The measurements of the path to one IP address.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PathMetrics {
     pub(crate) peer: IpAddr,
@@ -78,7 +77,6 @@ impl Connection {
     }
 
     /// Drops the cached metrics if they were measured from another local address than `local`.
-    #[doc(hidden)]
     pub fn check_cached_path(&mut self, local: IpAddr) {
         self.cached_path
             .take_if(|it| it.metrics.local.is_some_and(|measured| measured != local));

@@ -45,13 +45,11 @@ impl Connection {
     }
 
     /// Returns whether the peer is short of buffer space, and so probably serves many senders.
-    #[doc(hidden)]
     pub fn is_peer_overloaded(&self) -> bool {
         self.sender.is_peer_short()
     }
 
     /// Describes the incoming stream. Returns `None` if it has ended.
-    #[doc(hidden)]
     pub fn inflow(&self) -> Option<Inflow> {
         let is_open = self.phase == Phase::Open
             && !self.failed
@@ -65,7 +63,6 @@ impl Connection {
     }
 
     /// Asks the peer to send no new data from stream offset `limit` on. `None` lifts the limit.
-    #[doc(hidden)]
     pub fn limit_inflow(&mut self, limit: Option<u64>) {
         self.receiver
             .set_limit(limit.map(|limit| Offset::ZERO.plus(limit)));

@@ -186,7 +186,7 @@ impl Connection {
         true
     }
 
-    /// Encrypts, in place and where required, a batch that [`Connection::poll_unsealed`] has
+    /// Encrypts, in place and where required, a batch that [`Connection::fill_batch`] has
     /// filled. If encryption fails, this clears the batch, fails the connection and returns false.
     #[inline]
     pub(crate) fn seal(&mut self, batch: &mut Batch) -> bool {
@@ -214,7 +214,7 @@ impl Connection {
 
     /// Takes the ACK for [`Endpoint::set_sealed_ack`](crate::endpoint::Endpoint::set_sealed_ack),
     /// after a secure connection has closed into TIME_WAIT.
-    pub fn take_sealed_ack(&mut self) -> Option<Box<[u8]>> {
+    pub(crate) fn take_sealed_ack(&mut self) -> Option<Box<[u8]>> {
         self.secure.as_mut()?.last_ack.take()
     }
 

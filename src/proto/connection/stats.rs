@@ -103,7 +103,6 @@ impl Connection {
     }
 
     /// Returns the part of [`Connection::info`] that is cheap enough to query for every packet.
-    #[doc(hidden)]
     pub fn load(&self) -> Load {
         Load {
             bytes_in_flight: self.recovery.bytes_in_flight(),

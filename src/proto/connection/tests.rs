@@ -1,6 +1,8 @@
 //! Tests with two connections joined by an in-memory link. Larger tests use the simulator.
 
+use self::socket::{flush_all, flush_one};
 use super::*;
+use crate::drive::{News, SendOutcome};
 use crate::wire::Offset;
 use crate::wire::{Batch, Body, ConnectionId, Ecn, Meta, Packet, decode};
 
@@ -17,6 +19,7 @@ mod path_mtu;
 mod receive_limit;
 mod repair;
 mod shutdown;
+mod socket;
 mod transfer;
 
 const CLIENT: &str = "192.0.2.1:1000";
@@ -56,7 +59,8 @@ pub(super) struct Pair {
     interface: usize,
     /// The largest datagram that the path carries. Larger ones are silently dropped.
     path_max: usize,
-    events: [Vec<Event>; 2],
+    /// What the flushes of the client and of the server have reported.
+    news: [Vec<(News, Readiness)>; 2],
     /// Whether datagrams that arrive together are delivered as one GRO batch.
     uses_gro: bool,
     /// The ECN codepoint to set on datagrams that are delivered in GRO batches.
@@ -95,7 +99,7 @@ impl Pair {
             filter: Box::new(|_, _, _| true),
             interface: 1_472,
             path_max: usize::MAX,
-            events: Default::default(),
+            news: Default::default(),
             uses_gro: false,
             mark: None,
             uses_fast_path: false,
@@ -118,52 +122,40 @@ impl Pair {
             .expect("the server's connection exists")
     }
 
-    /// Polls both sides for packets and events.
+    /// Flushes both sides.
     fn transmit(&mut self) {
-        let mut batch = Batch::new();
-        for to_server in [true, false] {
-            loop {
-                let side = if to_server {
-                    Some(&mut self.client)
-                } else {
-                    self.server.as_mut()
-                };
-                let Some(side) = side else { break };
-                batch.clear();
-                if side.poll_transmit(self.now, &mut batch).is_none() {
-                    break;
-                }
+        let sides = [Some(&mut self.client), self.server.as_mut()];
+        for (side, to_server) in sides.into_iter().flatten().zip([true, false]) {
+            let flushed = flush_all(side, self.now, |batch: &Batch| {
                 if batch.segment_size() > self.interface {
-                    side.handle_refused(self.now, &batch, 0);
-                    continue;
+                    return SendOutcome::TooLarge(0);
                 }
-                assert!(!batch.is_empty(), "a transmit has at least one datagram");
                 for bytes in batch.datagrams() {
                     let packet = decode(bytes).expect("a valid packet");
                     let number = self.sent.len();
                     self.sent.push((self.now, to_server, bytes.to_vec()));
                     let passes = bytes.len() <= self.path_max;
                     if (self.filter)(number, to_server, &packet) && passes {
-                        let at = self.now + ONE_WAY;
                         self.in_flight.push(InFlight {
-                            at,
+                            at: self.now + ONE_WAY,
                             to_server,
                             bytes: bytes.to_vec(),
                         });
                     }
                 }
-            }
-            let side = if to_server {
-                Some(&mut self.client)
-            } else {
-                self.server.as_mut()
-            };
-            if let Some(side) = side {
-                while let Some(event) = side.poll_event() {
-                    self.events[usize::from(!to_server)].push(event);
-                }
-            }
+                SendOutcome::All
+            });
+            let news = flushed.news.map(|it| (*it, flushed.ready));
+            self.news[usize::from(!to_server)].extend(news);
         }
+    }
+
+    /// Returns each record of a close that the client (0) or the server (1) has reported.
+    fn closes(&self, side: usize) -> Vec<CloseRecord> {
+        self.news[side]
+            .iter()
+            .filter_map(|it| it.0.closed)
+            .collect()
     }
 
     /// Returns the time of the next arrival or timeout, if there is one.

@@ -1,7 +1,7 @@
 //! Carries a connection's rare events to its endpoint. That is a step of its own, because a driver
 //! may have to release the connection's lock before it can take the endpoint's.
 
-use crate::connection::{CloseRecord, Connection, Event, Readiness};
+use crate::connection::{CloseRecord, Connection, Readiness};
 use crate::endpoint::peers::{Origin, Peers};
 use crate::endpoint::{Endpoint, Handle};
 use crate::error::CloseReason;
@@ -28,23 +28,16 @@ impl News {
         now: Time,
         ready: &mut Readiness,
     ) -> Option<Box<Self>> {
-        let mut news = News {
-            concerns_peer: Peers::is_update_due(now, connection),
-            ..News::default()
+        let concerns_peer = Peers::is_update_due(now, connection);
+        let events = connection.take_rare_events();
+        let news = News {
+            opened: events.opened,
+            failure: events.failed,
+            closed: events.closed,
+            stalled_since: events.stalled,
+            concerns_peer,
         };
-        while let Some(event) = connection.poll_event() {
-            match event {
-                Event::Opened { peer_cid } => {
-                    (news.opened, ready.writable) = (Some(peer_cid), true)
-                }
-                Event::Readable => ready.readable = true,
-                Event::Writable => ready.writable = true,
-                Event::Delivered => ready.delivered = true,
-                Event::Stalled(since) => news.stalled_since = Some(since),
-                Event::Failed(reason) => news.failure = Some(reason),
-                Event::Closed(record) => news.closed = Some(record),
-            }
-        }
+        ready.writable |= news.opened.is_some();
         if news.failure.is_some() || news.closed.is_some() {
             *ready = Readiness {
                 readable: true,

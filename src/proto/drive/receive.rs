@@ -1,10 +1,10 @@
 //! The way from a socket to a connection, for every carrier, with or without encryption.
 //!
 //! ```text
-//! while datagrams.advance().is_some() {
-//!     match datagrams.route(endpoint, ..) {
-//!         Connection(handle) => look it up; datagrams.deliver(endpoint, connection, ..)
-//!         Arrival(arrival)   => datagrams.accept(endpoint, arrival, ..); the same
+//! while received.advance().is_some() {
+//!     match received.route(endpoint, ..) {
+//!         Connection(handle) => look it up; received.deliver(endpoint, connection, ..)
+//!         Arrival(arrival)   => received.accept(endpoint, arrival, ..); the same
 //!         Reply(transmit)    => send the reply
 //!         Dropped(reason)    => nothing
 //!     }
@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 use crate::config::Config;
 use crate::connection::{Carrier, Connection};
-use crate::endpoint::handshakes::Signing;
-use crate::endpoint::{Arrival, DropReason, Endpoint, Handle, Route};
+use crate::endpoint::route::Destination;
+use crate::endpoint::{Arrival, Endpoint, Handle};
 use crate::time::Time;
-use crate::wire::{self, Batch, Meta, PacketRun, Slab, Transmit, Transport};
+use crate::wire::{self, Batch, Meta, PacketRun, Slab, Transport};
 
 /// The memory that holds received datagrams. They are decrypted in place.
 #[derive(Debug)]
@@ -50,19 +50,6 @@ enum Form {
     Sealed,
     /// It is not sealed, and has created its connection.
     First,
-}
-
-/// Where a datagram belongs. A driver drops it by going on to the next.
-#[derive(Debug)]
-pub enum Destination {
-    /// Pass this connection to [`Received::deliver`].
-    Connection(Handle),
-    /// Pass this to [`Received::accept`], and the new connection to [`Received::deliver`].
-    Arrival(Arrival),
-    /// Send the response that was written to the batch.
-    Reply(Transmit),
-    /// The endpoint has dropped the datagram.
-    Dropped(DropReason),
 }
 
 /// What a delivery has changed. The connection needs a flush.
@@ -144,16 +131,11 @@ impl<'a> Received<'a> {
         let datagram = &self.buffer.bytes()[self.start..self.end];
         self.form = Form::Plain;
         reply.clear();
-        match endpoint.route_packet(transport, now, self.meta, datagram, reply) {
-            Route::Connection(handle, _) => Destination::Connection(handle),
-            Route::Arrival(arrival, _) => Destination::Arrival(arrival),
-            Route::Reply(transmit) => Destination::Reply(transmit),
-            Route::Drop(reason) => Destination::Dropped(reason),
-        }
+        endpoint.route_packet(transport, now, self.meta, datagram, reply)
     }
 
     /// Creates the connection for the current datagram. Its TLS handshake is
-    /// [deferred](crate::internal::Handshakes::has_deferred).
+    /// [deferred](super::Handshakes::has_deferred).
     pub fn accept(
         &mut self,
         endpoint: &mut Endpoint,
@@ -162,7 +144,7 @@ impl<'a> Received<'a> {
         arrival: Arrival,
         config: Arc<Config>,
     ) -> (Handle, Connection) {
-        let mut accepted = endpoint.accept_with(now, arrival, config, Signing::Deferred);
+        let mut accepted = endpoint.accept(now, arrival, config);
         accepted.1.enable_tcp(transport);
         self.form = Form::First;
         accepted

@@ -58,15 +58,6 @@ pub struct Handshakes {
     slices: Slices,
 }
 
-/// When a new handshake answers its ClientHello.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Signing {
-    /// As soon as the ClientHello has arrived. Other crates' drivers know no other way.
-    AtOnce,
-    /// After [`Handshakes::poll_start`].
-    Deferred,
-}
-
 /// The flight that a server has signed.
 #[derive(Debug)]
 pub struct SignedFlight(FragmentSet);
@@ -164,27 +155,14 @@ impl Handshakes {
     }
 
     /// Returns whether the server may sign for a client in `network`. That may evict others.
-    pub(super) fn make_room_to_sign(&mut self, now: Time, network: Network) -> bool {
+    fn make_room_to_sign(&mut self, now: Time, network: Network) -> bool {
         self.make_room(now, network, SIGNING_LIMIT)
     }
 
     /// Adds a handshake. `is_fast` says that it began with a SYN.
-    pub(super) fn insert(
-        &mut self,
-        now: Time,
-        handle: Handle,
-        network: Network,
-        signing: Signing,
-        is_fast: bool,
-    ) {
-        let stage = match signing {
-            Signing::AtOnce => Stage::Signed,
-            Signing::Deferred => Stage::Waiting,
-        };
-        self.put(handle, Place::new(now, stage, network, is_fast));
-        if stage == Stage::Waiting {
-            self.enqueue(handle, network);
-        }
+    pub(super) fn insert(&mut self, now: Time, handle: Handle, network: Network, is_fast: bool) {
+        self.put(handle, Place::new(now, network, is_fast));
+        self.enqueue(handle, network);
     }
 
     /// Records an unsealed DGRAM for a connection, which need not be in the table. Returns false if

@@ -74,9 +74,7 @@ impl Endpoint {
 
     /// Records that a connection's buffered data has made no progress since `since`, or that its
     /// TLS handshake was refused then.
-    ///
-    /// Call it on [`Event::Stalled`](crate::connection::Event::Stalled).
-    pub fn on_stalled(&mut self, handle: Handle, since: Time) {
+    pub(crate) fn on_stalled(&mut self, handle: Handle, since: Time) {
         if self.handshakes.contains(handle) {
             self.handshakes.on_refused(since, handle);
         } else if self.table.get(handle).is_some() {
@@ -120,10 +118,8 @@ impl Endpoint {
         None
     }
 
-    /// Like [`Endpoint::poll_eviction`], but without last-resort evictions, for use with
-    /// [`Connection::evict`]. A driver that uses this method never discards a stream whose FIN was
-    /// acknowledged.
-    pub fn next_unconfirmed(&mut self) -> Option<Handle> {
+    /// Returns the next connection for [`Eviction::Unconfirmed`].
+    fn next_unconfirmed(&mut self) -> Option<Handle> {
         let stalled = &mut self.stalled;
         stalled.is_evicting = if stalled.is_evicting {
             !self.budget.is_relieved()

@@ -350,7 +350,6 @@ impl Report {
 
 impl Endpoint {
     /// Lets later connections to one peer share a pacer, behind a lock from `new_lock`.
-    #[doc(hidden)]
     pub fn share_pacers(&mut self, new_lock: NewLock) {
         self.peers.new_lock = Some(new_lock);
     }

@@ -7,7 +7,7 @@ use super::network::Network;
 use super::stateless::{REPLY_BYTES, StatelessReply, check_unicast, is_odd, may_reply};
 use super::table::CreatedBy;
 use super::time_wait::{ACK_BYTES, LateAction, LatePacket};
-use super::{Arrival, DropReason, Endpoint, FastOpen, Handle, Listening, Route};
+use super::{Arrival, DropReason, Endpoint, FastOpen, Handle, Listening};
 use crate::connection::{HELLO_BYTES_MAX, PassiveOpen};
 use crate::error::ResetCode;
 use crate::limits::{DATAGRAM_MIN, SYN_BYTES};
@@ -16,6 +16,19 @@ use crate::wire::{
     self, Batch, Body, ConnectionId, DecodeError, ForeignSyn, Kind, Meta, Opening, Options, Packet,
     PacketBuilder, PacketNumber, Transmit, Transport, TruncatedNumber,
 };
+
+/// Where a datagram belongs. A driver drops it by going on to the next.
+#[derive(Debug)]
+pub enum Destination {
+    /// Pass this connection to [`deliver`](crate::drive::Received::deliver).
+    Connection(Handle),
+    /// Pass this to [`accept`](crate::drive::Received::accept), and deliver to the new connection.
+    Arrival(Arrival),
+    /// Send the response that was written to the batch.
+    Reply(Transmit),
+    /// The endpoint has dropped the datagram.
+    Dropped(DropReason),
+}
 
 /// A received datagram, and the batch for a reply to it.
 pub(super) struct Incoming<'a, 'd> {
@@ -46,7 +59,7 @@ impl<'d> Incoming<'_, 'd> {
         &mut self,
         max: usize,
         write: impl FnOnce(&mut [u8]) -> Option<usize>,
-    ) -> Result<Route<'d>, DropReason> {
+    ) -> Result<Destination, DropReason> {
         self.reply.clear();
         let room = self.reply.room(max).ok_or(DropReason::Unanswerable)?;
         let len = write(room).ok_or(DropReason::NoConnection)?;
@@ -58,9 +71,9 @@ impl<'d> Incoming<'_, 'd> {
     }
 
     /// Sends the `len` bytes that were written to the batch back to the source.
-    fn reply_with(&mut self, len: usize) -> Route<'d> {
+    fn reply_with(&mut self, len: usize) -> Destination {
         self.reply.push(len);
-        Route::Reply(Transmit {
+        Destination::Reply(Transmit {
             to: self.meta.from,
             from_ip: self.meta.to_ip,
             ecn: None,
@@ -83,10 +96,10 @@ impl Endpoint {
 
     /// Routes a datagram that has no [`Endpoint::addressee`], or returns the reason for dropping it.
     #[inline(never)]
-    pub(super) fn route<'d>(
+    pub(super) fn route(
         &mut self,
-        incoming: &mut Incoming<'_, 'd>,
-    ) -> Result<Route<'d>, DropReason> {
+        incoming: &mut Incoming<'_, '_>,
+    ) -> Result<Destination, DropReason> {
         let header = match wire::peek(incoming.datagram) {
             Ok(header) => header,
             Err(DecodeError::ForeignSyn(syn)) => return self.foreign_syn(incoming, syn),
@@ -117,11 +130,11 @@ impl Endpoint {
     }
 
     /// Handles a SYN of an unsupported version.
-    fn foreign_syn<'d>(
+    fn foreign_syn(
         &mut self,
-        incoming: &mut Incoming<'_, 'd>,
+        incoming: &mut Incoming<'_, '_>,
         syn: ForeignSyn,
-    ) -> Result<Route<'d>, DropReason> {
+    ) -> Result<Destination, DropReason> {
         if self.listening == Listening::Full {
             return Err(DropReason::BacklogFull);
         }
@@ -130,7 +143,7 @@ impl Endpoint {
         self.reply(incoming, reply, syn.cid, widen(syn.pn))
     }
 
-    fn syn<'d>(&mut self, incoming: &mut Incoming<'_, 'd>) -> Result<Route<'d>, DropReason> {
+    fn syn(&mut self, incoming: &mut Incoming<'_, '_>) -> Result<Destination, DropReason> {
         let packet = incoming.packet()?;
         let Body::Syn(opening) = packet.body else {
             return Err(DropReason::Malformed);
@@ -166,8 +179,8 @@ impl Endpoint {
                 let refused = StatelessReply::Reset(ResetCode::MODE);
                 self.reply(incoming, refused, opening.cid, widen(packet.pn))
             }
-            Some(handle) => Ok(Route::Connection(handle, packet)),
-            None => self.syn_ack(incoming, packet, &opening),
+            Some(handle) => Ok(Destination::Connection(handle)),
+            None => self.syn_ack(incoming, &packet, &opening),
         }
     }
 
@@ -175,22 +188,22 @@ impl Endpoint {
     ///
     /// SYNACKs are not rate-limited, because a SYN flood could then lock out legitimate clients.
     /// They cannot amplify an attack, since a SYNACK is shorter than its SYN.
-    fn syn_ack<'d>(
+    fn syn_ack(
         &mut self,
-        incoming: &mut Incoming<'_, 'd>,
-        packet: Packet<'d>,
+        incoming: &mut Incoming<'_, '_>,
+        packet: &Packet<'_>,
         syn: &Opening,
-    ) -> Result<Route<'d>, DropReason> {
+    ) -> Result<Destination, DropReason> {
         may_reply(incoming.meta)?;
         let offer = self.offer.within(self.budget.share());
-        let params = SynParams::new(&packet, syn);
+        let params = SynParams::new(packet, syn);
         let issued = self
             .cookies
             .issue(incoming.now, incoming.meta.from, &params, offer.window);
         let known = self.table.find(issued.cid);
         let created_by = known.and_then(|it| self.table.get(it)?.unauthenticated);
         if let (Some(handle), Some(CreatedBy::Syn)) = (known, created_by) {
-            return Ok(Route::Connection(handle, packet));
+            return Ok(Destination::Connection(handle));
         }
         if let Some(hello) = self.fast_hello(incoming, issued.cid) {
             let verified = VerifiedCookie {
@@ -203,7 +216,7 @@ impl Endpoint {
             open.rtt = None;
             let (hello, cookie) = (hello.into(), issued.cookie.into());
             let fast = Some(Box::new(FastOpen { hello, cookie }));
-            return Ok(Route::Arrival(Arrival { open, fast }, packet));
+            return Ok(Destination::Arrival(Arrival { open, fast }));
         }
         incoming.reply(SYN_BYTES, |room| {
             let mut packet = PacketBuilder::new(room, Kind::SynAck, Some(syn.cid), issued.first);
@@ -224,11 +237,11 @@ impl Endpoint {
     }
 
     /// Handles an encrypted packet that has no live connection. There is no key to verify it with.
-    fn sealed<'d>(
+    fn sealed(
         &mut self,
-        incoming: &mut Incoming<'_, 'd>,
+        incoming: &mut Incoming<'_, '_>,
         dcid: ConnectionId,
-    ) -> Result<Route<'d>, DropReason> {
+    ) -> Result<Destination, DropReason> {
         let number = wire::sealed::number(incoming.datagram).ok_or(DropReason::NoConnection)?;
         if !self.time_wait.contains(incoming.now, dcid) {
             return self.reply(incoming, StatelessReply::Unknown, dcid, widen(number));
@@ -256,28 +269,28 @@ impl Endpoint {
     }
 
     /// Handles a numbered packet for which there is no live connection.
-    fn numbered<'d>(
+    fn numbered(
         &mut self,
-        incoming: &mut Incoming<'_, 'd>,
+        incoming: &mut Incoming<'_, '_>,
         dcid: ConnectionId,
-    ) -> Result<Route<'d>, DropReason> {
+    ) -> Result<Destination, DropReason> {
         let packet = incoming.packet()?;
         if self.time_wait.contains(incoming.now, dcid) {
             return self.late(incoming, dcid, &packet);
         }
         match packet.options.cookie {
-            Some(cookie) => self.third_packet(incoming, dcid, cookie, packet),
+            Some(cookie) => self.third_packet(incoming, dcid, cookie, &packet),
             None => self.reply(incoming, StatelessReply::Unknown, dcid, widen(packet.pn)),
         }
     }
 
     /// Handles a numbered packet in TIME_WAIT. The peer may have missed the final ACK.
-    fn late<'d>(
+    fn late(
         &mut self,
-        incoming: &mut Incoming<'_, 'd>,
+        incoming: &mut Incoming<'_, '_>,
         dcid: ConnectionId,
         packet: &Packet<'_>,
-    ) -> Result<Route<'d>, DropReason> {
+    ) -> Result<Destination, DropReason> {
         self.may_reply_in_time_wait(incoming.meta, dcid)?;
         let late = LatePacket {
             from: incoming.meta.from.ip(),
@@ -317,13 +330,13 @@ impl Endpoint {
     }
 
     /// Handles a packet that carries a cookie and may complete a handshake.
-    fn third_packet<'d>(
+    fn third_packet(
         &mut self,
-        incoming: &mut Incoming<'_, 'd>,
+        incoming: &mut Incoming<'_, '_>,
         dcid: ConnectionId,
         cookie: &[u8],
-        packet: Packet<'d>,
-    ) -> Result<Route<'d>, DropReason> {
+        packet: &Packet<'_>,
+    ) -> Result<Destination, DropReason> {
         let from = (incoming.meta.from, incoming.transport);
         let verified = self
             .cookies
@@ -361,17 +374,17 @@ impl Endpoint {
         if packet.pn != open.peer_first.truncate() {
             open.rtt = None;
         }
-        Ok(Route::Arrival(Arrival { open, fast: None }, packet))
+        Ok(Destination::Arrival(Arrival { open, fast: None }))
     }
 
     /// Sends a stateless reply. The rate limits apply only to UDP, whose source can be forged.
-    fn reply<'d>(
+    fn reply(
         &mut self,
-        incoming: &mut Incoming<'_, 'd>,
+        incoming: &mut Incoming<'_, '_>,
         reply: StatelessReply,
         dcid: ConnectionId,
         pn: PacketNumber,
-    ) -> Result<Route<'d>, DropReason> {
+    ) -> Result<Destination, DropReason> {
         if incoming.transport == Transport::Udp {
             self.limit.take(incoming.now, incoming.meta)?;
         }

@@ -35,7 +35,7 @@ fn meta(from: SocketAddr) -> Meta {
     }
 }
 
-/// An owned version of [`Route`].
+/// A [`Destination`] with the kind of a verified packet, or the bytes of a reply.
 #[derive(Debug)]
 enum Outcome {
     Connection(Handle, Kind),
@@ -98,17 +98,17 @@ impl Host {
     /// Delivers a datagram, and checks the properties that every reply must have.
     fn receive_meta(&mut self, now: Time, meta: &Meta, datagram: &[u8]) -> Outcome {
         self.reply.clear();
-        match self
-            .endpoint
-            .handle_datagram(now, meta, datagram, &mut self.reply)
-        {
-            Route::Connection(handle, packet) => Outcome::Connection(handle, packet.kind()),
-            Route::Arrival(arrival, _) => Outcome::Arrival(arrival),
-            Route::Drop(reason) => {
+        let endpoint = &mut self.endpoint;
+        match endpoint.route_packet(Transport::Udp, now, meta, datagram, &mut self.reply) {
+            Destination::Connection(handle) => endpoint
+                .verify(now, meta, datagram, Packet::kind)
+                .map_or_else(Outcome::Drop, |kind| Outcome::Connection(handle, kind)),
+            Destination::Arrival(arrival) => Outcome::Arrival(arrival),
+            Destination::Dropped(reason) => {
                 assert!(self.reply.is_empty(), "nothing to send for a drop");
                 Outcome::Drop(reason)
             }
-            Route::Reply(transmit) => {
+            Destination::Reply(transmit) => {
                 assert_eq!(transmit.to, meta.from);
                 assert_eq!(transmit.from_ip, meta.to_ip);
                 assert_eq!(self.reply.len(), 1);

@@ -53,6 +53,7 @@ impl Encoder {
     }
 
     /// Returns the block.
+    #[cfg(fuzzing)]
     pub fn block(&self) -> Block {
         self.block
     }
@@ -81,11 +82,6 @@ impl Encoder {
         self.sent += count;
         let data = &self.data[usize::from(first) * SYMBOL_BYTES..][..len];
         Some((self.block.header(first), data))
-    }
-
-    /// Returns the bytes of memory held.
-    pub fn memory(&self) -> usize {
-        self.data.capacity()
     }
 }
 

@@ -33,6 +33,7 @@ impl Block {
     }
 
     /// Returns the value of the `offset` field in this block's repair packets.
+    #[cfg(fuzzing)]
     pub fn id(self) -> u64 {
         self.start.get() | MARK
     }

@@ -215,7 +215,6 @@ impl Batch {
     }
 
     /// Returns whether the datagrams have yet to be encrypted.
-    #[doc(hidden)]
     pub fn wants_seal(&self) -> bool {
         self.wants_seal
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_proto::connection::Inflow;
-use aqueduct_proto::internal::{Buffer, Handshakes, Received};
+use aqueduct_proto::drive::{Buffer, Handshakes, Received};
 use aqueduct_proto::wire::{Meta, Slab};
 
 use super::input::Via;

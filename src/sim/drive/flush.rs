@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use aqueduct_proto::connection::Readiness;
-use aqueduct_proto::internal::{Handshakes, News, Origin, Peers, Sighting, flush};
+use aqueduct_proto::drive::{Handshakes, News, Origin, Peers, Sighting, flush};
 use aqueduct_proto::time::Deadline;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{self, Batch, Kind, Transmit};

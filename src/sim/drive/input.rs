@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aqueduct_proto::connection::Carrier;
+use aqueduct_proto::drive::{Destination, Received};
 use aqueduct_proto::endpoint::Arrival;
-use aqueduct_proto::internal::{Destination, Received};
 use aqueduct_proto::wire::{self, Batch, Ecn, Kind, Meta, Transmit, Transport};
 
 use crate::sockets::Role;

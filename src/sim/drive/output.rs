@@ -1,7 +1,7 @@
 //! The simulated sockets behind a flush. They check each packet before it is encrypted.
 
 use aqueduct_proto::connection::{Carrier, Carriers, Connection, LinkError, LinkId, LinkState};
-use aqueduct_proto::internal::{Handshakes, Room, SendOutcome, Sockets};
+use aqueduct_proto::drive::{Handshakes, Room, SendOutcome, Sockets};
 use aqueduct_proto::limits::DATAGRAM_FLOOR;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{self, Batch, Body, Kind, Transmit, Transport};

@@ -67,12 +67,17 @@ const PROTO: &[(&str, &[&str])] = &[
     ),
     (
         "drive",
-        &["wire", "trace", "reach", "connection", "endpoint"],
+        &[
+            "wire",
+            "trace",
+            "recovery",
+            "reach",
+            "connection",
+            "endpoint",
+        ],
     ),
-    (
-        "internal",
-        &["endpoint", "drive", "fec", "recovery", "stream"],
-    ),
+    ("fuzzing", &["fec", "stream"]),
+    ("internal", &[]),
 ];
 
 #[test]

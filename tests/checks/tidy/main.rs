@@ -5,7 +5,6 @@
 
 mod coverage;
 mod docs;
-mod drivers;
 mod graph;
 mod imports;
 mod rules;

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use aqueduct_proto::internal::Buffer;
+use aqueduct_proto::drive::Buffer;
 use aqueduct_proto::limits::SLAB_BYTES;
 use aqueduct_proto::wire::{Meta, Transmit};
 use shuttle::rand::{Rng, thread_rng};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use aqueduct::Config;
 use aqueduct::connection::{Carrier, Connection};
+use aqueduct::drive::{Destination, Handshakes, OneSocket, Received, Room, flush};
 use aqueduct::endpoint::{Endpoint, Handle, Listening};
 use aqueduct::limits::TLS_HANDSHAKES_MEMORY;
 use aqueduct::time::Time;
 use aqueduct::wire::{Batch, Meta, Transport};
-use aqueduct_proto::internal::{Destination, Handshakes, OneSocket, Received, Room, flush};
 use stats_alloc::Region;
 
 use crate::identities::Identities;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aqueduct_proto::connection::Readiness;
-use aqueduct_proto::internal::{News, flush};
+use aqueduct_proto::drive::{News, flush};
 use aqueduct_proto::time::{Deadline, Time, Timer};
 
 use super::sockets::{ConnectionSockets, Effects};

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use aqueduct_proto::config::TcpMode;
 use aqueduct_proto::connection::{Carrier, Connection, LinkError, LinkId, LinkState, TrialError};
+use aqueduct_proto::drive::Handshakes;
 use aqueduct_proto::error::Unreachable;
-use aqueduct_proto::internal::Handshakes;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Transmit, Transport};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aqueduct_proto::connection::{
     Carrier, Carriers, Connection, LinkError, LinkId, LinkState, TcpState,
 };
-use aqueduct_proto::internal::{Room, SendOutcome, Sockets};
+use aqueduct_proto::drive::{Room, SendOutcome, Sockets};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::{Batch, Transmit, Transport};

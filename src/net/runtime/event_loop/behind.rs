@@ -1,7 +1,7 @@
 //! Keeps a socket from overflowing while the loop is behind with it. Requests go through a
 //! [`ReadAhead`] queue, and bulk senders get receive credit.
 
-use aqueduct_proto::internal::{Buffer, Received};
+use aqueduct_proto::drive::{Buffer, Received};
 use aqueduct_proto::time::Time;
 
 use super::routes::{Routes, Via};

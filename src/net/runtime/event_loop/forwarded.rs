@@ -1,6 +1,6 @@
 //! Handles packets that arrived on the socket of another shard with the same address.
 
-use aqueduct_proto::internal::Received;
+use aqueduct_proto::drive::Received;
 
 use super::EventLoop;
 use super::errors::route_icmp;

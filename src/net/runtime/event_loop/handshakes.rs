@@ -1,6 +1,6 @@
 //! Starts the TLS handshakes that wait for CPU time.
 
-use aqueduct_proto::internal::Handshakes;
+use aqueduct_proto::drive::Handshakes;
 
 use super::EventLoop;
 use crate::runtime::sys::clock;

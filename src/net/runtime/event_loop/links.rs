@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use aqueduct_proto::connection::Connection;
+use aqueduct_proto::drive::Received;
 use aqueduct_proto::endpoint::Handle;
-use aqueduct_proto::internal::Received;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::framing::{self, FramingError, STEERING_BYTES};
 

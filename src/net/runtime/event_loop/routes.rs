@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use aqueduct_proto::config::TcpMode;
 use aqueduct_proto::connection::{Carrier, LinkState};
+use aqueduct_proto::drive::{Delivery, Destination, Received};
 use aqueduct_proto::endpoint::{Arrival, DropReason, Listening};
 use aqueduct_proto::error::ResetCode;
-use aqueduct_proto::internal::{Delivery, Destination, Received};
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Meta, Transmit, Transport};
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use aqueduct_proto::internal::local_cid;
+use aqueduct_proto::drive::local_cid;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{ConnectionId, steering_byte};
 

@@ -9,8 +9,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_proto::drive::poll_probe;
 use aqueduct_proto::endpoint::Handle;
-use aqueduct_proto::internal::poll_probe;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Transport;
 

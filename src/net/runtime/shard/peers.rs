@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aqueduct_proto::internal::{Origin, Peers, Report, Sighting};
+use aqueduct_proto::drive::{Origin, Peers, Report, Sighting};
 use aqueduct_proto::time::Time;
 
 use super::{Shard, ShardState};

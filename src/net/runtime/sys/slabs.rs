@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use aqueduct_proto::internal::Buffer;
+use aqueduct_proto::drive::Buffer;
 use aqueduct_proto::limits::SLAB_BYTES;
 use aqueduct_proto::wire::Slab;
 

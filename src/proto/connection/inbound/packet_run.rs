@@ -19,7 +19,7 @@ use crate::wire::{self, Meta, PacketNumber, PacketRun, len_u64};
 impl Connection {
     /// Handles a run of DATA packets that directly follow the last packet handled. The result is
     /// the same as if each were handled separately.
-    pub fn handle_packet_run(&mut self, now: Time, meta: &Meta, packets: &PacketRun<'_>) {
+    pub(crate) fn handle_packet_run(&mut self, now: Time, meta: &Meta, packets: &PacketRun<'_>) {
         if self.is_secure() {
             let count = len_u64(packets.datagrams().len());
             self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(count);

@@ -19,7 +19,7 @@ impl Connection {
     ///
     /// The remaining datagrams count neither as sent nor as lost, and their data is resent in
     /// smaller ones. A refused datagram of at most 548 bytes counts as lost.
-    pub fn handle_refused(&mut self, now: Time, batch: &Batch, sent: usize) {
+    pub(crate) fn handle_refused(&mut self, now: Time, batch: &Batch, sent: usize) {
         self.advance(now);
         let Ok(size) = u16::try_from(batch.segment_size()) else {
             return;

@@ -9,7 +9,7 @@ use crate::time::{Time, Timer};
 use crate::wire::Batch;
 
 impl Connection {
-    /// Stands in for a [`Connection::poll_transmit`] that would return `None`, without a batch.
+    /// Stands in for a [`Connection::fill_batch`] that would return `None`, without a batch.
     /// Returns false if that must be called after all.
     #[inline]
     pub(crate) fn poll_drained(&mut self, now: Time) -> bool {

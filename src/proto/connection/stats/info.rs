@@ -167,11 +167,14 @@ pub struct Info {
 
 /// The fields of [`Info`] that the simulator checks for every packet.
 #[derive(Clone, Copy, Debug, Default)]
-#[doc(hidden)]
 pub struct Load {
+    /// See [`Info::bytes_in_flight`].
     pub bytes_in_flight: u64,
+    /// See [`Info::cwnd`].
     pub cwnd: u64,
+    /// See [`Info::packets_sent`].
     pub packets_sent: u64,
+    /// See [`Info::path_mtu`].
     pub path_mtu: u16,
 }
 

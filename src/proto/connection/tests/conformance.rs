@@ -99,12 +99,12 @@ fn display_and_debug_explain_the_reset_code() {
 fn small_probe_is_not_batched_with_large_one() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(&[7; 2_000]).expect("buffer space");
-    let (mut now, mut batch, mut segments) = (pair.now, Batch::new(), Vec::new());
+    let (mut now, mut segments) = (pair.now, Vec::new());
     for _ in 0..6 {
-        while pair.client.poll_transmit(now, &mut batch).is_some() {
+        let _ = flush_all(&mut pair.client, now, |batch| {
             segments.push(batch.segment_size());
-            batch.clear();
-        }
+            SendOutcome::All
+        });
         now = pair.client.poll_timeout().expect("a probe timeout").at;
         pair.client.handle_timeout(now);
     }

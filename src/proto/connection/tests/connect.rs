@@ -9,10 +9,10 @@ fn handshake_takes_three_packets_and_returns_cookie() {
     );
     let third = decode(&pair.sent[1].2).expect("a packet");
     assert_eq!(third.options.cookie, Some(&b"proof"[..]));
-    assert_eq!(
-        pair.events[0],
-        [Event::Opened { peer_cid: cid(22) }, Event::Writable]
-    );
+    let opened = pair.news[0].iter().filter(|(it, _)| it.opened.is_some());
+    let opened = Vec::from_iter(opened.map(|(it, ready)| (it.opened, ready.writable)));
+    assert_eq!(opened, [(Some(cid(22)), true)]);
+    assert_eq!(pair.closes(0), []);
     assert_eq!(pair.client.info(pair.now).srtt, Some(2 * ONE_WAY));
     assert_eq!(pair.client.state(), TcpState::Established);
     assert_eq!(pair.server().state(), TcpState::Established);
@@ -108,5 +108,5 @@ fn a_dropped_connect_sends_nothing_more() {
     pair.client.release(pair.now, Linger::Background);
     pair.settle();
     assert_eq!(pair.sent.len(), sent);
-    assert!(pair.events[0].contains(&Event::Closed(CloseRecord::Spent)));
+    assert_eq!(pair.closes(0), [CloseRecord::Spent]);
 }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::connection::tests::Pair;
+use crate::connection::tests::{Pair, flush_all};
+use crate::drive::SendOutcome;
 use crate::limits::CHUNK_BYTES;
-use crate::wire::{Batch, Kind, Meta, PacketBuilder, decode};
+use crate::wire::{Kind, Meta, PacketBuilder, decode};
 
 /// The peer sends `read` bytes too slowly to grow the window. It then leaves a gap, and keeps
 /// sending one byte to each chunk of the window. Returns the receiver's window and memory.
@@ -37,7 +38,7 @@ fn after_endless_gap(config: Config, read: usize) -> (u64, usize) {
             server.handle_packet(now, &meta, &decode(&buffer[..len]).unwrap(), len);
             (at, number) = (at + CHUNK_BYTES, number.next());
         }
-        while server.poll_transmit(now, &mut Batch::new()).is_some() {}
+        let _ = flush_all(server, now, |_| SendOutcome::All);
     }
     (server.receiver.window(), server.receiver.memory())
 }

@@ -25,7 +25,6 @@ fn challenge_flood_keeps_tracked_packets_bounded() {
 fn path_challenges_with_an_acknowledgement(every: u64) {
     let mut pair = Pair::open(Config::default());
     let mut number = 6_000;
-    let mut batch = Batch::new();
     let mut next_ack = pair.server().recovery.next_number().get();
     for n in 0..tier(20_000, 100_000u64) {
         pair.now += Duration::from_millis(1);
@@ -65,13 +64,7 @@ fn path_challenges_with_an_acknowledgement(every: u64) {
         if server.poll_timeout().is_some_and(|due| due.at <= now) {
             server.handle_timeout(now);
         }
-        loop {
-            batch.clear();
-            if server.poll_transmit(now, &mut batch).is_none() {
-                break;
-            }
-        }
-        while server.poll_event().is_some() {}
+        let _ = flush_all(server, now, |_| SendOutcome::All);
     }
     let snapshot = pair.server().recovery.snapshot();
     println!(

@@ -119,17 +119,15 @@ fn interface_mtu_below_base_causes_no_resend_loop() {
     let mut pair = Pair::open(Config::default());
     pair.client.write(&[1; 100_000]).expect("buffer space");
     pair.run_for(Duration::from_millis(200));
-    pair.interface = 1_100;
-    let mut batch = Batch::new();
     let mut refused = 0;
-    while pair.client.poll_transmit(pair.now, &mut batch).is_some() {
-        if batch.segment_size() > pair.interface {
-            pair.client.handle_refused(pair.now, &batch, 0);
-            refused += 1;
+    let _ = flush_all(&mut pair.client, pair.now, |batch| {
+        if batch.segment_size() <= 1_100 {
+            return SendOutcome::All;
         }
-        batch.clear();
+        refused += 1;
         assert!(refused < 100, "the same size is retried forever");
-    }
+        SendOutcome::TooLarge(0)
+    });
 }
 
 #[test]
@@ -138,13 +136,10 @@ fn emsgsize_mid_batch_counts_only_transmitted_datagrams_as_sent() {
     pair.client.write(&[1; 300_000]).expect("buffer space");
     receive(&mut pair, 250_000);
     pair.client.write(&[1; 300_000]).expect("buffer space");
-    let mut batch = Batch::new();
-    let left = pair.client.poll_transmit(pair.now, &mut batch);
-    assert!(left.is_some() && batch.len() > 1, "the window is open");
     let sent = pair.client.info(pair.now).packets_sent;
-    let unsent = u64::try_from(batch.len()).expect("a small number") - 1;
-    pair.client.handle_refused(pair.now, &batch, 1);
-    assert_eq!(pair.client.info(pair.now).packets_sent, sent - unsent);
+    let count = flush_one(&mut pair.client, pair.now, SendOutcome::TooLarge(1));
+    assert!(count > 1, "the window is open");
+    assert_eq!(pair.client.info(pair.now).packets_sent, sent + 1);
 }
 
 /// If only MTU probes are lost, the MTU and cwnd stay unchanged, and no data is retransmitted.
@@ -211,10 +206,8 @@ fn local_address_change_requeues_batch_without_counting_loss() {
     let before = pair.client.info(pair.now);
     assert_eq!(before.path_mtu, 1_472);
 
-    let mut batch = Batch::new();
-    let to = pair.client.poll_transmit(pair.now, &mut batch);
-    assert!(to.is_some() && batch.len() > 1, "the window is open");
-    pair.client.handle_moved(pair.now, 0);
+    let count = flush_one(&mut pair.client, pair.now, SendOutcome::Moved(0));
+    assert!(count > 1, "the window is open");
     let info = pair.client.info(pair.now);
     assert_eq!((info.path_mtu, info.srtt), (1_200, None));
     assert_eq!(

@@ -1,13 +1,6 @@
 use super::*;
 use crate::wire::TruncatedNumber;
 
-fn closed(events: &[Event]) -> Option<CloseRecord> {
-    events.iter().find_map(|event| match event {
-        Event::Closed(record) => Some(*record),
-        _ => None,
-    })
-}
-
 #[test]
 fn only_the_active_closer_enters_time_wait() {
     let mut pair = Pair::open(Config::default());
@@ -30,10 +23,10 @@ fn only_the_active_closer_enters_time_wait() {
     assert_eq!(pair.client.read(&mut buf), Ok(0));
     assert_eq!(pair.client.state(), TcpState::TimeWait);
     assert!(matches!(
-        closed(&pair.events[0]),
+        pair.closes(0).pop(),
         Some(CloseRecord::TimeWait(_))
     ));
-    assert_eq!(closed(&pair.events[1]), Some(CloseRecord::Spent));
+    assert_eq!(pair.closes(1).pop(), Some(CloseRecord::Spent));
     assert_eq!(pair.next(), None);
 }
 
@@ -47,10 +40,10 @@ fn simultaneous_close_delivers_data_and_enters_time_wait() {
     pair.settle();
     assert_eq!(read_all(&mut pair.client), b"from server");
     assert_eq!(read_all(pair.server()), b"from client");
-    for events in &pair.events {
+    for closes in [pair.closes(0), pair.closes(1)] {
         assert!(
-            matches!(closed(events), Some(CloseRecord::TimeWait(_))),
-            "{events:?}"
+            matches!(closes[..], [CloseRecord::TimeWait(_)]),
+            "{closes:?}"
         );
     }
 }
@@ -108,7 +101,7 @@ fn drop_with_unread_data_flushes_before_reset() {
     assert_eq!(pair.client.read(&mut buf), Err(ReadError::Failed(reason)));
     assert_eq!(pair.client.read(&mut buf), Ok(0));
     assert_eq!(pair.client.write(b"x"), Err(WriteError::Closed));
-    assert_eq!(closed(&pair.events[1]), Some(CloseRecord::Spent));
+    assert_eq!(pair.closes(1).pop(), Some(CloseRecord::Spent));
 }
 
 #[test]
@@ -129,9 +122,9 @@ fn orphaned_fin_wait_2_expires_after_a_minute() {
     let mut pair = Pair::open(Config::default());
     pair.client.release(pair.now, Linger::Background);
     pair.run_for(Duration::from_secs(50));
-    assert_eq!(closed(&pair.events[0]), None);
+    assert_eq!(pair.closes(0).pop(), None);
     pair.run_for(Duration::from_secs(15));
-    assert_eq!(closed(&pair.events[0]), Some(CloseRecord::Spent));
+    assert_eq!(pair.closes(0).pop(), Some(CloseRecord::Spent));
 }
 
 #[test]
@@ -287,14 +280,8 @@ fn closed_event_is_reported_once() {
             pair.deliver(to_server, &bytes);
         }
         pair.run_for(Duration::from_secs(120));
-        let count_closed = |events: &[Event]| {
-            let ends = events
-                .iter()
-                .filter(|event| matches!(event, Event::Closed(_)));
-            ends.count()
-        };
-        assert_eq!(count_closed(&pair.events[0]), 1, "{:?}", pair.events);
-        assert!(count_closed(&pair.events[1]) <= 1, "{:?}", pair.events);
+        assert_eq!(pair.closes(0).len(), 1, "{:?}", pair.news);
+        assert!(pair.closes(1).len() <= 1, "{:?}", pair.news);
     }
 }
 

@@ -280,10 +280,10 @@ fn probes_of_a_timeout_leave_in_separate_batches() {
     pair.run_for(ONE_WAY * 2);
     let now = pair.client.recovery.deadline().unwrap().at;
     pair.client.handle_timeout(now);
-    let batches = std::iter::from_fn(|| {
-        let mut batch = Batch::new();
-        pair.client.poll_transmit(now, &mut batch)?;
-        Some(batch.datagrams().count())
+    let mut batches = Vec::new();
+    let _ = flush_all(&mut pair.client, now, |batch| {
+        batches.push(batch.len());
+        SendOutcome::All
     });
-    assert_eq!(Vec::from_iter(batches), [1, 1]);
+    assert_eq!(batches, [1, 1]);
 }

@@ -11,8 +11,8 @@ use crate::trace::Tracer;
 /// Without the `trace` feature, these calls do nothing.
 #[cfg(not(feature = "trace"))]
 impl Connection {
+    /// Returns a tracer that is off.
     #[inline(always)]
-    #[doc(hidden)]
     pub fn open_trace(&mut self, _local: SocketAddr, _wall: fn() -> Option<Duration>) -> Tracer {
         Tracer::default()
     }
@@ -25,14 +25,11 @@ impl Connection {
 impl Connection {
     /// Starts recording trace events.
     ///
-    /// A driver takes the events each time that it has polled all transmits. If a batch from
-    /// [`Connection::poll_transmit`] fails to send, the driver must report that failure before it
-    /// takes the events.
-    ///
     /// ```
     /// # use aqueduct_proto as aqueduct;
     /// use aqueduct::config::Config;
     /// use aqueduct::connection::{ActiveOpen, Connection};
+    /// use aqueduct::drive::{OneSocket, Room, flush};
     /// use aqueduct::time::Time;
     /// use aqueduct::trace::{Event, Stage};
     /// use aqueduct::wire::{Batch, ConnectionId, Kind, PacketNumber};
@@ -47,7 +44,9 @@ impl Connection {
     /// };
     /// let mut connection = Connection::connect(Time::ZERO, open, Config::new().into(), 1);
     /// connection.start_trace(Time::ZERO);
-    /// connection.poll_transmit(Time::from_millis(1), &mut Batch::new()).expect("a SYN");
+    /// let mut batch = Batch::new();
+    /// let mut socket = OneSocket::new(&mut batch, |_, _| Room::Free);
+    /// let _ = flush(&mut connection, Time::from_millis(1), &mut socket);
     ///
     /// let records: Vec<_> = connection.take_trace().collect();
     /// let attempted = |event: &Event| matches!(event, Event::State { stage: Stage::Attempted, .. });
@@ -103,10 +102,9 @@ impl Connection {
         tracer
     }
 
-    /// Writes the events recorded since the last call, if `tracer` is active. A driver calls this
-    /// each time that it has polled all transmits.
+    /// Writes the events recorded since the last call, if `tracer` is active.
     #[inline]
-    pub fn write_trace(&mut self, tracer: &mut Tracer) {
+    pub(crate) fn write_trace(&mut self, tracer: &mut Tracer) {
         if !tracer.is_on() {
             return;
         }

@@ -52,9 +52,9 @@ pub(super) enum Stage {
 }
 
 impl Place {
-    pub(super) fn new(now: Time, stage: Stage, network: Network, is_fast: bool) -> Self {
+    pub(super) fn new(now: Time, network: Network, is_fast: bool) -> Self {
         Place {
-            stage,
+            stage: Stage::Waiting,
             since: now,
             network,
             is_fast,

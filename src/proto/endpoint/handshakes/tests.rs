@@ -38,7 +38,7 @@ impl Server {
         let (index, generation) = (self.count, 0);
         let (handle, network) = (Handle { index, generation }, Network::of(ip(index)));
         self.table.make_room_to_wait(now, network).then(|| {
-            (self.table).insert(now, handle, network, Signing::Deferred, false);
+            (self.table).insert(now, handle, network, false);
             handle
         })
     }
@@ -186,7 +186,7 @@ fn refused_handshakes_are_bounded_and_take_no_fast_place() {
         generation: 0,
     });
     for handle in handles.clone() {
-        table.insert(at(0), handle, network, Signing::AtOnce, true);
+        table.insert(at(0), handle, network, true);
         table.on_refused(at(handle.index.into()), handle);
     }
     assert!(table.has_fast_room(network));

@@ -72,8 +72,8 @@ fn syn_flood_neither_allocates_nor_blocks_clients() {
         let from = meta(SocketAddr::from((ip, 40_000)));
         let route = host
             .endpoint
-            .handle_datagram(now, &from, &syn, &mut host.reply);
-        assert!(matches!(route, Route::Reply(_)));
+            .route_packet(Transport::Udp, now, &from, &syn, &mut host.reply);
+        assert!(matches!(route, Destination::Reply(_)));
         if count % (syns / 50) == 0 {
             host.open(now, address(CLIENT), count << 32);
             legitimate += 1;
@@ -117,8 +117,8 @@ fn replies_over_tcp_are_not_limited() {
     let (packet, meta) = (data(id(5), 1, b"x"), meta(address(CLIENT)));
     for _ in 0..2_000 {
         let (tcp, mut reply) = (crate::wire::Transport::Tcp, Batch::new());
-        let route = (host.endpoint).handle_packet_over(tcp, secs(1), &meta, &packet, &mut reply);
-        assert!(matches!(route, Route::Reply(_)), "{route:?}");
+        let route = (host.endpoint).route_packet(tcp, secs(1), &meta, &packet, &mut reply);
+        assert!(matches!(route, Destination::Reply(_)), "{route:?}");
     }
 }
 

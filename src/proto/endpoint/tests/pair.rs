@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 
 use super::*;
-use crate::connection::{Event, Linger, ReadError};
+use crate::connection::{Carrier, Linger, ReadError};
+use crate::drive::{OneSocket, Origin, Received, Room, flush};
 use crate::error::CloseReason;
 
 /// An endpoint, its connections, and the failures that they reported.
@@ -31,49 +32,44 @@ impl Peer {
     }
 
     fn receive(&mut self, now: Time, meta: &Meta, datagram: &[u8], wire: &mut Wire) {
-        let mut reply = Batch::new();
-        let len = datagram.len();
-        let (handle, packet) = match self
-            .endpoint
-            .handle_datagram(now, meta, datagram, &mut reply)
-        {
-            Route::Connection(handle, packet) => (handle, packet),
-            Route::Arrival(arrival, packet) => {
-                let config = Arc::new(Config::new());
-                let (handle, connection) = self.endpoint.accept(now, arrival, config);
+        let (endpoint, mut reply) = (&mut self.endpoint, Batch::new());
+        let mut datagram = datagram.to_vec();
+        let mut received = Received::one(&mut datagram, meta);
+        received.advance();
+        let handle = match received.route(endpoint, now, Transport::Udp, &mut reply) {
+            Destination::Connection(handle) => handle,
+            Destination::Arrival(arrival) => {
+                let (handle, connection) =
+                    received.accept(endpoint, now, Transport::Udp, arrival, Arc::default());
                 self.live.push((handle, connection));
-                (handle, packet)
+                handle
             }
-            Route::Reply(transmit) => {
-                wire.push_back((self.address, transmit.to, reply.bytes().to_vec()));
-                return;
+            Destination::Reply(transmit) => {
+                return wire.push_back((self.address, transmit.to, reply.bytes().to_vec()));
             }
-            Route::Drop(_) => return,
+            Destination::Dropped(_) => return,
         };
         let found = self.live.iter_mut().find(|live| live.0 == handle);
         let (_, connection) = found.expect("no route leads to a connection that is gone");
-        connection.handle_packet(now, meta, &packet, len);
+        received.deliver(endpoint, connection, now, Carrier::Socket);
     }
 
-    /// Fires due timers, then collects all packets and events, as a driver must.
+    /// Fires due timers, and flushes each connection.
     fn drain(&mut self, now: Time, wire: &mut Wire) {
         let mut batch = Batch::new();
         for (handle, connection) in &mut self.live {
             if connection.poll_timeout().is_some_and(|due| due.at <= now) {
                 connection.handle_timeout(now);
             }
-            while let Some(transmit) = connection.poll_transmit(now, &mut batch) {
+            let mut socket = OneSocket::new(&mut batch, |transmit, batch| {
                 let sent = batch.datagrams().map(<[u8]>::to_vec);
                 wire.extend(sent.map(|bytes| (self.address, transmit.to, bytes)));
-                batch.clear();
-            }
-            while let Some(event) = connection.poll_event() {
-                match event {
-                    Event::Opened { peer_cid } => self.endpoint.on_opened(*handle, peer_cid),
-                    Event::Failed(reason) => self.failed.push(reason),
-                    Event::Closed(record) => self.endpoint.remove(now, *handle, record),
-                    _ => {}
-                }
+                Room::Free
+            });
+            if let Some(news) = flush(connection, now, &mut socket).news {
+                let connection = (*handle, &mut *connection);
+                news.apply(now, &mut self.endpoint, connection, Origin::default());
+                self.failed.extend(news.failure);
             }
         }
     }

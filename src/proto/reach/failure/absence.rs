@@ -8,7 +8,6 @@ use crate::error::{CloseReason, Unreachable};
 use crate::reach::context::{Action, Context};
 
 /// An unauthenticated report that a peer is not there.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Absence {
     /// The peer's host sent ICMP port unreachable for an open connection.
@@ -36,7 +35,6 @@ impl Absence {
 }
 
 /// Identifies the remote endpoint to which an [`Absence`] applies.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum PeerId {
     /// The destination of a connect.

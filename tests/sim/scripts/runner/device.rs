@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use aqueduct::config::{Config, EndpointConfig};
 use aqueduct::connection::{Carrier, Connection, IcmpError};
+use aqueduct::drive::{Destination, OneSocket, Origin, Received, Room, flush};
 use aqueduct::endpoint::{Endpoint, Handle, Listening};
 use aqueduct::time::Time;
 use aqueduct::wire::{Batch, Meta, Transport};
-use aqueduct_proto::internal::{Destination, OneSocket, Origin, Received, Room, flush};
 
 /// The start time of a script. It is not zero, so that times before the start can be represented.
 const START: Time = Time::from_millis(1_000);
@@ -143,8 +143,12 @@ impl Device {
                 .position(|it| it.handle == handle && !it.is_closed)
                 .ok_or("a datagram was routed to a removed connection")?,
             Destination::Arrival(arrival) => {
-                // A script has no application that waits to respond, so its first ACK is not held.
-                let (handle, core) = endpoint.accept(now, arrival, Arc::new(self.config.clone()));
+                let config = Arc::new(self.config.clone());
+                let (handle, core) =
+                    datagrams.accept(endpoint, now, Transport::Udp, arrival, config);
+                // A script has no application that waits to respond. Routed again, the datagram is
+                // an ordinary one, whose ACK is not held.
+                datagrams.route(endpoint, now, Transport::Udp, &mut self.batch);
                 self.accepted += 1;
                 self.add(handle, core)
             }

@@ -7,7 +7,7 @@ use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use aqueduct_proto::internal::Buffer;
+use aqueduct_proto::drive::Buffer;
 use aqueduct_proto::wire::{Ecn, Meta, Transmit};
 use mio::event::Source;
 use mio::{Interest, Registry, Token};

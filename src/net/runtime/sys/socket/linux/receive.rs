@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::os::fd::AsFd;
 
-use aqueduct_proto::internal::Buffer;
+use aqueduct_proto::drive::Buffer;
 use aqueduct_proto::wire::Meta;
 use nix::errno::Errno;
 use nix::libc;
