@@ -417,6 +417,7 @@ fn passive_open(window: u32) -> PassiveOpen {
         local_cid: ConnectionId::new(1).expect("not 0"),
         peer_cid: ConnectionId::new(2).expect("not 0"),
         local_first: PacketNumber::new(LOCAL_FIRST),
+        local_incarnation: 2,
         peer_first: PacketNumber::new(PEER_FIRST),
         window: Window::new(20_000),
         promised_window: Window::new(window),

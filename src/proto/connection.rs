@@ -19,14 +19,14 @@ mod application;
 mod carriers;
 mod close;
 mod datagrams;
+mod ending;
 mod event;
 mod expiry;
 mod fec;
-mod handshake;
 mod inbound;
-mod lifecycle;
 mod memory;
 mod mtu;
+mod opening;
 mod outbound;
 mod packed;
 mod path_metrics;
@@ -34,6 +34,7 @@ mod reachability;
 mod receive_limit;
 mod secure;
 mod stats;
+mod tcp_state;
 mod trace;
 
 use std::net::{IpAddr, SocketAddr};
@@ -45,7 +46,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
 use crate::congestion::Setup;
-use crate::error::{CloseReason, ResetCode};
+use crate::handshake::{CachedPath, Handshake, Local, Parameters, PathMetrics};
+use crate::keys::Keys;
 use crate::random::Random;
 use crate::reach::Reach;
 use crate::recovery::{Outcome, Recovery, SharedPeer};
@@ -58,19 +60,15 @@ use crate::wire::{ConnectionId, Ecn, PacketNumber, Window};
 use ack::Acks;
 use ack::imm::Imm;
 use datagrams::Datagrams;
+use ending::Ending;
 use event::{Pending, RareEvents};
 use fec::Fec;
-use handshake::open::Rendezvous;
-use handshake::{Handshake, SynSent};
-use lifecycle::FinOrder;
 use memory::stall::StallState;
 use mtu::Mtu;
-use path_metrics::CachedPath;
-use secure::Secure;
 use stats::info::Counters;
 use stats::limits::Limits;
 
-pub use self::lifecycle::TcpState;
+pub use self::tcp_state::TcpState;
 pub use crate::reach::{
     Absence, Carrier, Carriers, LinkAction, LinkError, LinkId, LinkState, PathClass, PeerId, Trial,
     TrialError,
@@ -85,9 +83,7 @@ pub use event::Readiness;
 pub use event::{CloseRecord, LastAck};
 pub use memory::stall::Eviction;
 pub use packed::Packed;
-pub(crate) use path_metrics::PathMetrics;
 pub use receive_limit::Inflow;
-pub(crate) use secure::{FragmentSet, HELLO_BYTES_MAX};
 pub use stats::info::Info;
 pub use stats::info::Load;
 
@@ -105,6 +101,8 @@ pub struct PassiveOpen {
     pub peer_cid: ConnectionId,
     /// This side's first packet number, as announced in the SYNACK.
     pub local_first: PacketNumber,
+    /// The random number that this endpoint chose at startup.
+    pub local_incarnation: u64,
     /// The peer's first packet number.
     pub peer_first: PacketNumber,
     /// The receive window in the peer's SYN.
@@ -179,30 +177,25 @@ pub struct Connection {
     /// The carrier for the last batch.
     #[serde(skip)]
     departure: Carrier,
-    fin_order: FinOrder,
     /// Both sides report ECN counts in their ACK blocks.
     counts_marks: bool,
     /// The ECN codepoint of the batch that is being built.
     mark: Option<Ecn>,
-    failed: bool,
-    /// The application has dropped the stream.
-    released: bool,
-    /// The application dropped the stream with unread data, or more data arrived after the drop. A
-    /// RST is sent once this side's written data is acknowledged.
-    reset_at_end: bool,
-    wants: Wants,
+    /// The number of ack-eliciting packets still to send after a probe timeout.
+    probes_due: u8,
+    ending: Ending,
     #[serde(skip)]
     pending: Pending,
     #[serde(skip)]
     config: Arc<Config>,
     /// The latest `now` passed in, to check that time never decreases.
     latest: Time,
+    /// It is dropped once it has nothing left to do.
     #[serde(skip)]
-    handshake: Handshake,
+    handshake: Option<AssertUnwindSafe<Box<Handshake>>>,
+    /// A secure connection has them from the time that it opens.
     #[serde(skip)]
-    rendezvous: Option<Box<Rendezvous>>,
-    #[serde(skip)]
-    secure: Option<AssertUnwindSafe<Box<Secure>>>,
+    keys: Option<AssertUnwindSafe<Box<Keys>>>,
     local_first: PacketNumber,
     peer: Option<Peer>,
     reach: Reach,
@@ -233,15 +226,8 @@ pub struct Connection {
     /// The peer's address at `connect` or `accept`. `reach` has its current address.
     #[serde(with = "crate::reach::address")]
     remote: SocketAddr,
-    /// What earlier connections have measured, until the handshake completes.
-    #[serde(skip)]
-    cached_path: Option<Box<CachedPath>>,
-    /// Why the connection failed. It is cleared when it is reported to the application.
-    #[serde(skip)]
-    failure: Option<CloseReason>,
     counters: Counters,
     unsent_acks: u32,
-    reset_code: Option<ResetCode>,
 }
 
 /// What is known of the peer once the handshake is done.
@@ -252,100 +238,90 @@ struct Peer {
     has_tcp: bool,
 }
 
-/// Flags for the packets that are due to be sent, other than stream data and ACKs.
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Wants {
-    /// The number of ack-eliciting packets still to send after a probe timeout.
-    probes: u8,
-    /// The code of a RST to send as the last packet.
-    reset: Option<ResetCode>,
-}
+/// What earlier connections to the same peer have measured, and the state that they share.
+pub(crate) type Hint<'a> = Option<(PathMetrics, Option<&'a SharedPeer>)>;
 
 impl Connection {
     /// Creates an outgoing connection. The first packet that it transmits is its SYN.
     pub fn connect(now: Time, open: ActiveOpen, config: Arc<Config>, seed: u64) -> Self {
-        let mut connection = Self::new(
-            now,
-            open.remote,
-            None,
-            open.local_cid,
-            open.local_first,
-            config,
-            seed,
-        );
-        connection.rendezvous = Rendezvous::of(&open);
+        Self::connect_with(now, open, config, seed, None)
+    }
+
+    pub(crate) fn connect_with(
+        now: Time,
+        open: ActiveOpen,
+        config: Arc<Config>,
+        seed: u64,
+        hint: Hint<'_>,
+    ) -> Self {
+        let local = Local {
+            cid: open.local_cid,
+            first: open.local_first,
+            token: open.service,
+            incarnation: open.incarnation,
+        };
+        let mut connection = Self::new(now, (open.remote, None), (local, hint), config, seed);
         connection.reach.on_connect();
-        connection.set_incarnation(open.incarnation);
-        connection.handshake = Handshake::SynSent(Box::new(SynSent::new(now, &open)));
-        connection
-            .timers
-            .set(Timer::Connect, now + connection.config.connect_timeout());
+        connection.with_handshake(now, |it, cx| it.connect(open.cached_rtt, cx));
         connection
     }
 
-    /// Creates an incoming connection from the third packet of a handshake. Pass that packet to
-    /// [`Connection::handle_packet`] next.
+    /// Creates an incoming connection from the third packet of a handshake. Deliver that packet to
+    /// it next.
     pub fn accept(now: Time, open: PassiveOpen, config: Arc<Config>, seed: u64) -> Self {
-        Self::accept_cached(now, open, config, seed, None)
+        Self::accept_with(now, open, config, seed, None)
     }
 
-    /// Like [`Connection::accept`], with the metrics of earlier connections to the same peer.
-    pub(crate) fn accept_cached(
+    pub(crate) fn accept_with(
         now: Time,
         open: PassiveOpen,
         config: Arc<Config>,
         seed: u64,
-        cached: Option<(PathMetrics, Option<&SharedPeer>)>,
+        hint: Hint<'_>,
     ) -> Self {
-        let (remote, first) = (open.remote, open.local_first);
-        let mut connection = Self::new(
-            now,
-            remote,
-            open.local_ip,
-            open.local_cid,
-            first,
-            config,
-            seed,
-        );
-        connection.set_cached_path(cached);
-        connection
-            .receiver
-            .set_first_window(open.promised_window.get());
-        connection.complete_handshake(
-            now,
-            handshake::open::PeerParameters {
-                cid: open.peer_cid,
-                first: open.peer_first,
-                window: open.window,
-                max_datagram: open.max_datagram,
-                max_ack_delay: open.max_ack_delay,
-                idle_timeout: open.idle_timeout,
-                dgram_max: open.dgram_max,
-                features: open.features,
-                incarnation: open.incarnation,
-                rtt: open.rtt,
-            },
-        );
+        let local = Local {
+            cid: open.local_cid,
+            first: open.local_first,
+            token: 0,
+            incarnation: open.local_incarnation,
+        };
+        let peer = Parameters {
+            cid: open.peer_cid,
+            first: open.peer_first,
+            window: open.window,
+            max_datagram: open.max_datagram,
+            max_ack_delay: open.max_ack_delay,
+            idle_timeout: open.idle_timeout,
+            dgram_max: open.dgram_max,
+            features: open.features,
+            incarnation: open.incarnation,
+            rtt: open.rtt,
+        };
+        let addresses = (open.remote, open.local_ip);
+        let mut connection = Self::new(now, addresses, (local, hint), config, seed);
+        let window = open.promised_window.get();
+        connection.receiver.set_first_window(window);
+        connection.with_handshake(now, |it, cx| it.accept(peer, cx));
         connection
     }
 
     fn new(
         now: Time,
-        remote: SocketAddr,
-        local_ip: Option<IpAddr>,
-        local_cid: ConnectionId,
-        local_first: PacketNumber,
+        (remote, local_ip): (SocketAddr, Option<IpAddr>),
+        (local, hint): (Local, Hint<'_>),
         config: Arc<Config>,
         seed: u64,
     ) -> Self {
+        let (local_cid, local_first) = (local.cid, local.first);
+        let cached_path = hint.and_then(|it| CachedPath::new(now, it, &config));
+        let handshake = Box::new(Handshake::new(local, cached_path));
         let mtu = Mtu::new(remote, config.udp_payload_max(), config.udp_payload_max());
         Connection {
             random: Random::new(seed),
             latest: now,
             phase: Phase::Opening,
-            handshake: Handshake::Done,
-            rendezvous: None,
-            secure: config.is_secure().then(AssertUnwindSafe::default),
+            handshake: Some(AssertUnwindSafe(handshake)),
+            keys: None,
             local_cid,
             local_first,
             peer: None,
@@ -359,7 +335,7 @@ impl Connection {
             fec: Fec::default(),
             account: Account::default(),
             stall: StallState::Unwatched,
-            fin_order: FinOrder::None,
+            ending: Ending::default(),
             recovery: new_recovery(local_first, &config, mtu.size(), seed),
             mtu,
             batch_from: local_first,
@@ -367,17 +343,11 @@ impl Connection {
             acks: Acks::new(PacketNumber::new(1), config.max_ack_delay()),
             timers: Timers::default(),
             limits: Limits::default(),
-            wants: Wants::default(),
+            probes_due: 0,
             unsent_acks: 0,
-            cached_path: None,
             imm: Imm::default(),
             counts_marks: false,
             mark: None,
-            failure: None,
-            failed: false,
-            reset_code: None,
-            released: false,
-            reset_at_end: false,
             pending: Pending::default(),
             counters: Counters::default(),
             config,

@@ -256,8 +256,7 @@ impl Endpoint {
         self.has_connected_securely |= config.is_secure();
         let cached = self.peers.hint(now, to.ip(), None);
         open.cached_rtt = cached.map(|(metrics, _)| metrics.min_rtt);
-        let mut connection = Connection::connect(now, open, config, seed);
-        connection.set_cached_path(cached);
+        let connection = Connection::connect_with(now, open, config, seed, cached);
         Ok((handle, self.shared(connection)))
     }
 
@@ -363,9 +362,7 @@ impl Endpoint {
             (self.handshakes).insert(now, handle, network, fast.is_some());
         }
         let cached = self.peers.hint(now, open.remote.ip(), open.incarnation);
-        let mut connection = Connection::accept_cached(now, open, config, seed, cached);
-        connection.set_incarnation(self.incarnation);
-        connection.defer_tls();
+        let mut connection = Connection::accept_with(now, open, config, seed, cached);
         if let Some(fast) = fast {
             connection.accept_hello(now, &fast.hello, fast.cookie);
         }

@@ -14,6 +14,8 @@ mod restorer;
 mod schedule;
 pub(crate) mod sliding;
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 pub use decoder::Decoder;
@@ -23,6 +25,10 @@ pub(crate) use redundancy::repair_packets;
 pub(crate) use restorer::{Incoming, Restorer};
 pub(crate) use schedule::{Due, Flight, Schedule};
 pub(crate) use sliding::{SlidingDecoder, SlidingRepair};
+
+/// The minimum RTT for FEC. Below it, a retransmission is about as fast, and loss is usually caused
+/// by congestion.
+pub(crate) const RTT_MIN: Duration = Duration::from_millis(5);
 
 /// The codes that both sides have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -25,8 +25,10 @@ pub mod error;
 mod fec;
 #[cfg(fuzzing)]
 pub mod fuzzing;
+mod handshake;
 #[doc(hidden)]
 pub mod internal;
+mod keys;
 pub mod limits;
 mod random;
 mod range_set;

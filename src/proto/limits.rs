@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+/// The peer's maximum ACK delay if its SYN or SYNACK has no MAX_ACK_DELAY option.
+pub(crate) const DEFAULT_ACK_DELAY: Duration = Duration::from_millis(8);
 /// The initial datagram size, and the smallest limit that a peer may announce.
 pub const DATAGRAM_MIN: usize = 1200;
 /// The datagram size on paths that do not carry [`DATAGRAM_MIN`]: an IPv4 packet of 576 bytes.

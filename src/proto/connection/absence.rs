@@ -3,9 +3,9 @@
 
 use std::net::SocketAddr;
 
-use super::handshake::Handshake;
 use super::{Connection, IcmpError, Peer, Phase};
 use crate::error::Unreachable;
+use crate::handshake::Handshake;
 use crate::reach::{Absence, PeerId};
 use crate::time::Time;
 use crate::wire::TruncatedNumber;
@@ -49,7 +49,7 @@ impl Connection {
         self.advance(now);
         match (self.phase, quoted.map(|it| self.recovery.outstanding(it))) {
             // In a simultaneous open, the peer's NAT rejects SYNs until the peer has sent its own.
-            (Phase::Opening, None) if self.rendezvous.is_none() => {
+            (Phase::Opening, None) if !self.handshake_is(Handshake::is_simultaneous) => {
                 self.with_reach(now, |reach, cx| {
                     reach.on_syn_error(Absence::Unreachable(error), cx)
                 });
@@ -92,9 +92,7 @@ impl Connection {
             // Each link brings its own reports, and those about UDP do not apply to it.
             _ if self.reach.routing.is_over_tcp() => None,
             Phase::Open => self.peer?.id(self.remote),
-            Phase::Opening
-                if self.rendezvous.is_none() && matches!(self.handshake, Handshake::SynSent(_)) =>
-            {
+            Phase::Opening if self.handshake_is(|it| it.is_syn_sent() && !it.is_simultaneous()) => {
                 Some(PeerId::Address(self.remote()))
             }
             _ => None,

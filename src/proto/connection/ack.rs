@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::RECEIVED_RANGES_MAX;
+use crate::limits::{DEFAULT_ACK_DELAY, RECEIVED_RANGES_MAX};
 use crate::range_set::RangeSet;
 use crate::recovery::STEADY_ACK_DELAY;
 use crate::time::{Nanos, Time};
@@ -40,8 +40,6 @@ const EAGER_PACKETS: u64 = 16;
 const HELD_BYTES_MAX: u64 = 1_200;
 /// In a smaller receive window, a steady sender would miss the room that a held update offers.
 const HELD_UPDATE_WINDOW_MIN: u64 = 32 << 10;
-/// The peer's maximum ACK delay if its SYN or SYNACK has no MAX_ACK_DELAY option.
-pub(super) const DEFAULT_ACK_DELAY: Duration = Duration::from_millis(8);
 /// The minimum delay of a delayed ACK.
 const DELAY_MIN: Nanos = Nanos::of(Duration::from_millis(1));
 

@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use super::{Connection, Phase};
 use crate::config::Keepalive;
-use crate::connection::lifecycle::FinOrder;
 use crate::error::CloseReason;
 use crate::stream::{NoData, Source, Unwritten};
 use crate::time::Time;
@@ -84,7 +83,7 @@ impl Connection {
 
     /// Returns the connection's failure if it is still unreported, and otherwise `Closed`.
     fn write_refusal(&mut self) -> WriteError {
-        match self.failure.take() {
+        match self.ending.report() {
             Some(reason) if reason != CloseReason::ReadSideGone => WriteError::Failed(reason),
             _ => WriteError::Closed,
         }
@@ -148,14 +147,16 @@ impl Connection {
             NoData::End => Ok(0),
             NoData::Truncated(cause) => {
                 let reason = cause.reason();
-                self.failure.take_if(|pending| *pending == reason);
+                if self.ending.reason() == Some(&reason) {
+                    self.ending.report();
+                }
                 Err(ReadError::Failed(reason))
             }
             NoData::Reset => {
                 // In secure mode, every read repeats the failure. An attacker can cause a failure,
                 // so it must never look like the end of the stream.
-                let lasting = self.secure.as_ref().and_then(|it| it.failure.clone());
-                let failure = self.failure.take().or(lasting);
+                let lasting = self.ending.reason().filter(|_| self.is_secure()).cloned();
+                let failure = self.ending.report().or(lasting);
                 failure.map_or(Ok(0), |reason| Err(ReadError::Failed(reason)))
             }
         }
@@ -163,10 +164,7 @@ impl Connection {
 
     /// Queues a FIN after all written data. Further calls have no effect.
     pub fn shutdown_write(&mut self) {
-        // RFC 9293 enters FIN_WAIT_1 at this call, even if the FIN cannot be sent yet.
-        if !self.failed && self.fin_order == FinOrder::None {
-            self.fin_order = FinOrder::OursFirst;
-        }
+        self.ending.on_shutdown();
         self.pending.wake(self.sender.shutdown());
     }
 
@@ -178,7 +176,7 @@ impl Connection {
 
     /// Returns and clears the pending error, like `SO_ERROR`.
     pub fn take_error(&mut self) -> Option<CloseReason> {
-        self.failure.take()
+        self.ending.report()
     }
 
     /// Sets keep-alive, or turns it off.
@@ -248,7 +246,7 @@ impl Connection {
 
     /// Returns whether both directions have ended, like `EPOLLHUP`.
     pub fn is_ended(&self) -> bool {
-        self.failed || (self.sender.is_closed() && self.is_read_ended())
+        self.ending.is_failed() || (self.sender.is_closed() && self.is_read_ended())
     }
 
     /// Requests an event when the connection becomes writable, as if a write had been blocked.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use super::{Connection, Phase};
 use crate::config::TcpMode;
+use crate::handshake::Handshake;
 use crate::reach::{Carrier, Carriers, LinkAction, LinkError, LinkId, LinkState};
 use crate::time::Time;
 use crate::wire::{Batch, Transmit, Transport};
@@ -118,9 +119,9 @@ impl Connection {
     /// Each flush must then call [`Connection::poll_links`] and [`Connection::set_link_state`].
     pub fn enable_tcp(&mut self, transport: Transport) {
         let first = match self.config.tcp() {
-            _ if self.rendezvous.is_some() => return,
+            _ if self.handshake_is(Handshake::is_simultaneous) => return,
             TcpMode::Off => return,
-            TcpMode::Only if self.syn_sent().is_some() => Transport::Tcp,
+            TcpMode::Only if self.handshake_is(Handshake::is_syn_sent) => Transport::Tcp,
             _ => transport,
         };
         self.with_reach(self.latest, |reach, cx| reach.routing.enable_tcp(first, cx));
@@ -135,8 +136,8 @@ impl Connection {
     pub(crate) fn poll_links(&mut self) -> Option<(LinkId, LinkAction)> {
         let (link, action) = self.reach.routing.poll_link()?;
         let is_attempt = action == LinkAction::Open && self.reach.routing.is_over_tcp();
-        if let Some(syn) = self.syn_sent() {
-            syn.attempts += u32::from(is_attempt);
+        if let Some(handshake) = self.handshake.as_mut().filter(|_| is_attempt) {
+            handshake.on_link_attempt();
         }
         Some((link, action))
     }

@@ -4,10 +4,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::handshake::Handshake;
-use super::lifecycle::FinOrder;
+use super::ending::FinOrder;
 use super::{Absence, CloseRecord, Connection, LastAck, Phase};
-use crate::error::{CloseReason, ResetCode};
+use crate::error::{CloseReason, ResetCode, TlsAlert};
 use crate::limits::{FIN_WAIT_2_LIFE, RST_AHEAD_MAX};
 use crate::stream::{SendHalf, Truncation};
 use crate::time::{Time, Timer};
@@ -30,7 +29,7 @@ impl Connection {
     pub(super) fn on_rst(&mut self, pn: TruncatedNumber, code: ResetCode) {
         if self.phase == Phase::Opening {
             if pn == self.local_first.truncate() {
-                self.reset_code = Some(code);
+                self.ending.on_reset(code);
                 match refusal(code) {
                     CloseReason::Refused => self.with_reach(self.latest, |reach, cx| {
                         reach.on_certain_absence(Absence::Refused, cx)
@@ -46,7 +45,7 @@ impl Connection {
             self.counters.packets_rejected += 1;
             return;
         }
-        self.reset_code = Some(code);
+        self.ending.on_reset(code);
         // After the peer's FIN, a reset only means that the peer has stopped reading, which Linux
         // reports as `EPIPE`.
         self.fail(match self.receiver.is_complete() {
@@ -74,15 +73,18 @@ impl Connection {
     /// Fails the connection. Received data stays readable. Once that data has been read, `reason`
     /// is reported once.
     pub fn fail(&mut self, reason: CloseReason) {
-        if self.failed || self.phase == Phase::Closed {
+        self.fail_with_alert(reason, None);
+    }
+
+    pub(super) fn fail_with_alert(&mut self, reason: CloseReason, alert: Option<TlsAlert>) {
+        if self.phase == Phase::Closed {
             return;
         }
-        self.failed = true;
         self.trace_failure(&reason);
-        self.on_secure_failure(&reason);
-        self.failure = Some(reason.clone());
+        self.ending.fail(reason.clone(), alert);
         self.phase = Phase::Closed;
-        self.handshake = Handshake::Done;
+        let is_displaced = self.is_tls_displaced();
+        self.with_handshake(self.latest, |it, _| it.abort(is_displaced));
         self.pending.wake(self.sender.reset());
         self.pending.wake(self.receiver.reset());
         self.datagrams.stop();
@@ -99,9 +101,9 @@ impl Connection {
             return;
         }
         if self.phase == Phase::Open {
-            self.wants.reset = Some(code);
+            self.ending.queue_reset(code);
         }
-        self.reset_code = Some(code);
+        self.ending.on_reset(code);
         self.fail(CloseReason::Aborted(code));
     }
 
@@ -112,9 +114,10 @@ impl Connection {
     /// the written data.
     pub fn release(&mut self, now: Time, linger: Linger) {
         self.advance(now);
-        if std::mem::replace(&mut self.released, true) {
+        if self.ending.is_released() {
             return;
         }
+        self.ending.on_released();
         let unread = self.receiver.unread() > 0;
         if unread {
             self.pending
@@ -134,7 +137,7 @@ impl Connection {
                 }
                 self.reach.on_released(now, &mut self.timers);
                 if unread {
-                    self.reset_at_end = true;
+                    self.ending.on_unread_data();
                 } else {
                     self.shutdown_write();
                 }
@@ -149,7 +152,7 @@ impl Connection {
     ///
     /// It has no effect before [`Connection::release`]. The peer may decline.
     pub fn hand_over_remainder(&mut self) {
-        if self.released {
+        if self.ending.is_released() {
             self.sender.offer_remainder();
         }
         if self.sender.remainder_end().is_some() {
@@ -159,7 +162,7 @@ impl Connection {
 
     /// Resets the connection when the linger time expires.
     pub(super) fn end_linger(&mut self) {
-        self.abort(if self.reset_at_end {
+        self.abort(if self.ending.resets_at_end() {
             ResetCode::UNREAD
         } else {
             ResetCode::ABORTED
@@ -171,14 +174,15 @@ impl Connection {
     /// Closes the connection if it is finished, or starts the FIN_WAIT_2 timer of a dropped stream.
     #[inline]
     pub(super) fn close_if_finished(&mut self, now: Time) {
-        if self.phase == Phase::Open && (self.released || self.sender.half() == SendHalf::FinAcked)
+        if self.phase == Phase::Open
+            && (self.ending.is_released() || self.sender.half() == SendHalf::FinAcked)
         {
             self.continue_close(now);
         }
     }
 
     fn continue_close(&mut self, now: Time) {
-        if self.released && self.reset_at_end && self.is_all_acked() {
+        if self.ending.resets_at_end() && self.is_all_acked() {
             self.abort(ResetCode::UNREAD);
             return;
         }
@@ -187,7 +191,7 @@ impl Connection {
         }
         if self.receiver.is_complete() {
             self.finish();
-        } else if self.released {
+        } else if self.ending.is_released() {
             self.timers
                 .set_if_stopped(Timer::FinWait2, now + FIN_WAIT_2_LIFE);
         }
@@ -200,12 +204,12 @@ impl Connection {
             self.acks.schedule_now();
             return;
         }
-        self.phase = Phase::Closed;
+        (self.phase, self.handshake) = (Phase::Closed, None);
         self.timers.stop_all();
         self.datagrams.stop();
         self.recovery.count_final_losses(self.latest);
         self.recovery.clear();
-        let record = match self.fin_order {
+        let record = match self.ending.fin_order() {
             FinOrder::OursFirst => CloseRecord::TimeWait(self.last_ack()),
             FinOrder::TheirsFirst | FinOrder::None => CloseRecord::Spent,
         };
@@ -233,7 +237,7 @@ impl Connection {
     /// Closes a dropped stream whose FIN_WAIT_2 timer has expired.
     pub(super) fn end_fin_wait_2(&mut self) {
         self.pending.wake(self.receiver.abandon());
-        self.phase = Phase::Closed;
+        (self.phase, self.handshake) = (Phase::Closed, None);
         self.timers.stop_all();
         self.recovery.clear();
         self.pending.rare().closed = Some(CloseRecord::Spent);

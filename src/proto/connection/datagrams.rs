@@ -21,7 +21,6 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::handshake::Handshake;
 use super::{Connection, Phase};
 use crate::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAMS_QUEUED_MAX};
 
@@ -269,7 +268,7 @@ impl Connection {
         // fill the last quarter of the memory budget.
         let is_first = self.datagrams.queues().arrived.items.is_empty();
         let has_room = (is_first || self.account.has_spare_share()) && self.account.admits(after);
-        self.datagrams.queues().counts.unread += if self.released || !has_room {
+        self.datagrams.queues().counts.unread += if self.ending.is_released() || !has_room {
             1
         } else {
             self.pending.wake_reader();
@@ -282,7 +281,7 @@ impl Connection {
     /// confirmed, because the packet would also need space for the cookie.
     pub(super) fn is_datagram_next(&mut self, has_stream_data: bool) -> bool {
         let max = usize::from(self.mtu.datagram_limit()).saturating_sub(self.overhead());
-        matches!(self.handshake, Handshake::Done)
+        self.is_confirmed()
             && self.datagrams.is_next(max, has_stream_data)
             && self.fits_path(self.datagram_packet_max())
     }

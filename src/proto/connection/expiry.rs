@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use crate::connection::handshake::Handshake;
 use crate::connection::{Connection, Phase};
-use crate::error::CloseReason;
 use crate::limits::BACKOFF_MAX;
 use crate::reach::{ProbeReason, Reach};
 use crate::recovery::{Outcome, Wait};
@@ -94,8 +92,9 @@ impl Connection {
 
     fn fire(&mut self, now: Time, timer: Timer) {
         match timer {
-            Timer::Syn => self.fire_syn(now),
-            Timer::Connect => self.fire_connect(now),
+            Timer::Syn | Timer::Connect => {
+                self.with_handshake(now, |it, cx| it.on_timeout(timer, cx));
+            }
             Timer::ZeroWindow => self.fire_zero_window(),
             Timer::KeepAlive
             | Timer::Idle
@@ -131,7 +130,7 @@ impl Connection {
             let longest = self.with_reach(now, |reach, cx| reach.on_probe_timeout(is_first, cx));
             let jitter = self.random.jitter(self.recovery.pto_count());
             self.recovery.shape_backoff(jitter, longest);
-            self.wants.probes = probes.min(self.timeout_probes_max(longest.is_some()));
+            self.probes_due = probes.min(self.timeout_probes_max(longest.is_some()));
         }
     }
 
@@ -151,30 +150,6 @@ impl Connection {
             true => 2,
             false => (!self.reach.routing.is_probe_due()).into(),
         }
-    }
-
-    fn fire_syn(&mut self, now: Time) {
-        self.retransmit_tls(now);
-        if let Some(syn) = self.syn_sent() {
-            syn.due = true;
-        }
-    }
-
-    fn fire_connect(&mut self, now: Time) {
-        if let Some(reason) = self.tls_timeout() {
-            return self.fail(reason);
-        }
-        let (attempts, after) = match &self.handshake {
-            Handshake::SynSent(syn) => (syn.attempts, now - syn.started),
-            Handshake::Confirming { .. } => {
-                return self.fail(CloseReason::TimedOut {
-                    after: crate::connection::handshake::CONFIRM_TIMEOUT,
-                });
-            }
-            Handshake::Done => return,
-        };
-        let reason = CloseReason::ConnectTimedOut { attempts, after };
-        self.fail(self.reach.explain(reason));
     }
 
     /// Handles the zero-window timer: sends a small segment if the window allows one, or else a

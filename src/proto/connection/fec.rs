@@ -7,16 +7,10 @@
 //! on average, which is the sign of a policer. They also stop while more packets are late by a
 //! whole RTT than are lost, because the link's pauses then set the tail latency.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
 use super::Connection;
-use crate::fec::{Codes, Restorer, Schedule};
-
-/// The minimum RTT for FEC. Below it, a retransmission is about as fast, and loss is usually caused
-/// by congestion.
-pub(super) const RTT_MIN: Duration = Duration::from_millis(5);
+use crate::fec::{Codes, RTT_MIN, Restorer, Schedule};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Fec {

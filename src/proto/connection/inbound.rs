@@ -1,7 +1,7 @@
 //! Handles received packets.
 //!
 //! ```text
-//! SYN, SYNACK, VERSIONS  -> handshake/open.rs
+//! SYN, SYNACK, VERSIONS  -> opening.rs
 //! RST, UNKNOWN           -> close.rs
 //! ACK, numbered packets  -> ACK block -> body -> record the number -> timers and path
 //! ```
@@ -23,17 +23,19 @@ use std::sync::Arc;
 
 use super::ack::{PacketStatus, ReceivedPackets};
 use super::{Connection, Phase};
-use crate::connection::lifecycle::FinOrder;
 use crate::error::{CloseReason, PeerFault, ResetCode};
 use crate::fec::Repair;
+use crate::handshake::Handshake;
 use crate::limits::{UNSENT_ACKS_MAX, heap_total};
-use crate::reach::{Acked, PacketInfo};
+use crate::reach::{Acked, PacketInfo, Reach};
 use crate::stream::{Receiver, Refusal};
 use crate::time::{Time, Timer};
 use crate::wire::{
     AckFields, Body, Data, Meta, Offset, Packet, PacketNumber, ProbeKind, Slab, len_u64,
 };
 
+/// This many consecutive probe timeouts indicate an outage rather than random loss.
+const OUTAGE_PTO_COUNT: u32 = 2;
 /// How far a packet number may be ahead of the largest one received.
 const NUMBER_AHEAD_MAX: u64 = 1 << 24;
 /// The exclusive upper bound of packet numbers, as in QUIC (RFC 9000 s12.3).
@@ -76,9 +78,9 @@ impl Connection {
         packet: &Packet<'_>,
         len: usize,
     ) {
-        let is_handled = self.is_secure() && self.on_unsealed(now, meta, packet, len);
-        if !is_handled {
-            self.process_packet(now, meta, packet, len);
+        match self.is_secure() {
+            true => self.on_unsealed(now, meta, packet, len),
+            false => self.process_packet(now, meta, packet, len),
         }
     }
 
@@ -102,9 +104,9 @@ impl Connection {
         }
         let arrival = self.trace_received(now, meta, packet, len);
         match &packet.body {
-            Body::Syn(opening) => self.on_syn(packet, opening),
-            Body::SynAck(opening) => self.on_syn_ack(now, packet, opening),
-            Body::Versions(versions) => self.on_versions(packet, versions),
+            Body::Syn(_) | Body::SynAck(_) | Body::Versions(_) => {
+                self.on_handshake_packet(now, meta, packet, len);
+            }
             Body::Rst { code, .. } => self.on_rst(packet.pn, *code),
             Body::Unknown => self.on_unknown(meta.from, packet.pn),
             Body::Ack { number } => self.on_bare_ack(now, meta, packet, *number, len),
@@ -144,7 +146,7 @@ impl Connection {
 
     /// Handles a numbered packet: DATA, DGRAM, PROBE or PATH.
     fn on_numbered(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
-        self.open_by_numbered(now);
+        self.with_handshake(now, Handshake::on_numbered);
         if self.phase != Phase::Open || packet.options.unknown_critical {
             return;
         }
@@ -169,7 +171,7 @@ impl Connection {
         if is_probing {
             self.acks.on_trial(number);
             // The challenge that follows has no room for a cookie.
-            self.confirm_handshake();
+            self.with_handshake(now, Handshake::confirm);
         } else {
             if self
                 .process_numbered(now, meta, packet, number, len)
@@ -229,6 +231,16 @@ impl Connection {
             self.forget_untracked(number, data.tracked);
         }
         Ok(())
+    }
+
+    /// Records a valid packet that is neither a SYNACK nor a trial.
+    #[inline(always)]
+    fn on_peer_packet(&mut self, now: Time) {
+        self.with_handshake(now, Handshake::confirm);
+        if self.recovery.pto_count() >= OUTAGE_PTO_COUNT && self.is_in_flight() {
+            self.with_reach(now, Reach::on_heard_in_backoff);
+        }
+        self.reach.on_heard(now, &mut self.timers);
     }
 
     /// Stops listing in ACKs the packet numbers that the sender no longer tracks
@@ -356,19 +368,18 @@ impl Connection {
             self.requeue_lost();
         }
         if let Some(newest) = self.outcome.largest_newly_acked.take() {
-            self.wants.probes = 0;
+            self.probes_due = 0;
             self.on_acked_sizes(newest, self.outcome.largest_size);
         }
-        let is_waiting = match self.released {
+        let is_waiting = match self.ending.is_released() {
             true => !self.is_all_acked(),
             false => self.is_in_flight() && self.has_data_outstanding(),
         };
         if !is_waiting {
             self.timers.stop(Timer::User);
         }
-        self.wants.probes = self
-            .wants
-            .probes
+        self.probes_due = self
+            .probes_due
             .max(std::mem::take(&mut self.outcome.probes));
         let wake = {
             let it = self.sending();
@@ -459,11 +470,11 @@ impl Connection {
             self.receiver
                 .keep_history(self.is_fec_useful() && self.account.has_spare_share());
         }
-        if self.receiver.is_complete() && self.fin_order == FinOrder::None {
-            self.fin_order = FinOrder::TheirsFirst;
+        if self.receiver.is_complete() {
+            self.ending.on_peer_fin();
         }
-        if self.released && received.has_new_bytes {
-            self.reset_at_end = true;
+        if self.ending.is_released() && received.has_new_bytes {
+            self.ending.on_unread_data();
             self.pending.wake(self.receiver.abandon());
         }
         // A steady sender requests enough ACKs to follow the gaps in between.
@@ -499,7 +510,7 @@ impl Connection {
 
     /// Resets the connection because the peer violated the protocol.
     fn reset_for(&mut self, fault: PeerFault) {
-        self.wants.reset = Some(ResetCode::PROTOCOL);
+        self.ending.queue_reset(ResetCode::PROTOCOL);
         self.fail(CloseReason::Protocol(fault));
     }
 }

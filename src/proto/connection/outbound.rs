@@ -36,7 +36,7 @@ const DATA_TIMEOUTS_MAX: u32 = 5;
 impl Connection {
     /// Fills an empty batch for one destination, without encrypting it.
     pub(crate) fn fill_batch(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
-        let probes = self.wants.probes;
+        let probes = self.probes_due;
         self.begin_batch(now);
         batch.set_wants_seal(self.is_secure());
         let is_usual = !self.may_send_unbatched() && !self.mtu.may_probe(self.unsent());
@@ -47,7 +47,7 @@ impl Connection {
         self.record_limit(now, is_sending);
         self.close_if_finished(now);
         if self.recovery.log().is_on() {
-            let timeout_probes = usize::from(probes.saturating_sub(self.wants.probes));
+            let timeout_probes = usize::from(probes.saturating_sub(self.probes_due));
             self.trace_sent(now, is_sending, batch, timeout_probes);
         }
         self.settle_memory();
@@ -95,10 +95,7 @@ impl Connection {
         if !self.may_send_unbatched() {
             return self.poll_mtu_probe(now, batch);
         }
-        let clear = self
-            .poll_syn(now, batch)
-            .or_else(|| self.poll_syn_ack(now, batch))
-            .or_else(|| self.poll_tls(batch));
+        let clear = self.poll_handshake(now, batch);
         batch.set_wants_seal(self.is_secure() && clear.is_none());
         clear
             .or_else(|| self.poll_reset(now, batch))
@@ -313,7 +310,7 @@ impl Connection {
         let timeouts = self.recovery.pto_count();
         let floor = self.mtu.floor_probe_size(timeouts);
         let size = floor
-            .filter(|_| self.wants.probes == 1)
+            .filter(|_| self.probes_due == 1)
             .unwrap_or(self.mtu.timeout_probe_size(timeouts));
         let size = usize::from(size.min(self.datagram_size()));
         let in_flight = self.sender.snd_una() < self.sender.snd_nxt();
@@ -321,15 +318,15 @@ impl Connection {
         let built = if self.reach.routing.is_over_tcp() {
             self.build_liveness(now, size, batch)
         } else if timeouts > DATA_TIMEOUTS_MAX && self.is_confirmed() {
-            self.wants.probes = 1;
+            self.probes_due = 1;
             match self.reach.probe_reason() {
                 ProbeReason::LateData => self.build_liveness(now, size, batch),
                 _ => self.build_bare_probe(now, batch).is_some(),
             }
         } else if self.recovery.is_path_full() {
-            self.wants.probes = 1;
+            self.probes_due = 1;
             self.build_liveness(now, size, batch)
-        } else if unsent && !(in_flight && self.wants.probes == 1) {
+        } else if unsent && !(in_flight && self.probes_due == 1) {
             self.build_data(now, Plan::New, size, batch)
         } else if in_flight {
             self.build_data(now, Plan::TimeoutProbe, size, batch)
@@ -343,7 +340,7 @@ impl Connection {
             // A handshake cannot know yet whether there is any.
             let is_small = batch.last().is_some_and(|it| it.len() <= DATAGRAM_FLOOR);
             let is_enough = is_small && !unsent && self.is_confirmed() && !self.may_need_repair();
-            self.wants.probes = if is_enough { 0 } else { self.wants.probes - 1 };
+            self.probes_due = if is_enough { 0 } else { self.probes_due - 1 };
         }
         built
     }
@@ -415,16 +412,15 @@ impl Connection {
         let mut packet = self.start_packet(&mut room, Kind::Ack, Some(ack));
         packet.offset(number);
         let len = packet.finish();
-        let is_sealed = self.seal_datagram(&mut room[..len]);
-        if let Some(secure) = self.secure.as_mut().filter(|_| is_sealed) {
-            secure.last_ack = Some(room[..len].into());
+        if let Some(keys) = &mut self.keys {
+            keys.keep_last_ack(&mut room[..len], self.recovery.next_number());
         }
     }
 
     /// Returns whether the next packet is a probe after a probe timeout, whether its data is new or
     /// old.
     pub(super) fn is_probing_timeout(&self) -> bool {
-        self.wants.probes > 0
+        self.probes_due > 0
     }
 
     /// Records a sent numbered packet for loss detection, the timers and the anti-amplification

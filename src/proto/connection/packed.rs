@@ -11,11 +11,10 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use super::handshake::Handshake;
-use super::handshake::open::Rendezvous;
-use super::secure::Secure;
-use super::{Connection, Phase};
+use super::Connection;
 use crate::config::Config;
+use crate::handshake::Handshake;
+use crate::keys::Keys;
 use crate::recovery::SharedPeer;
 use crate::stream::budget::IdleAccount;
 use crate::time::Time;
@@ -49,8 +48,9 @@ pub struct Packed {
     config: Arc<Config>,
     account: IdleAccount,
     shared_peer: Option<SharedPeer>,
-    rendezvous: Option<Box<Rendezvous>>,
-    secure: Option<AssertUnwindSafe<Box<Secure>>>,
+    /// Only a simultaneous open keeps its handshake.
+    handshake: Option<AssertUnwindSafe<Box<Handshake>>>,
+    keys: Option<AssertUnwindSafe<Box<Keys>>>,
 }
 
 impl Connection {
@@ -68,8 +68,7 @@ impl Connection {
             && self.receiver.read_offset() == self.receiver.highest()
             && self.datagrams.is_empty()
             && !self.is_in_flight()
-            && self.phase == Phase::Open
-            && matches!(self.handshake, Handshake::Done)
+            && self.is_confirmed()
             && self.pending.is_empty()
             && self.fec.restorer.is_none()
             && self.recovery.may_pack();
@@ -106,8 +105,8 @@ impl Connection {
             config: self.config.clone(),
             account: IdleAccount::new(std::mem::take(&mut self.account)),
             shared_peer: self.recovery.shared_peer().take(),
-            rendezvous: self.rendezvous.take(),
-            secure: self.secure.take(),
+            handshake: self.handshake.take(),
+            keys: self.keys.take(),
         }
     }
 }
@@ -123,8 +122,8 @@ impl Packed {
         connection.config = self.config;
         connection.account = self.account.take();
         *connection.recovery.shared_peer() = self.shared_peer;
-        connection.rendezvous = self.rendezvous;
-        connection.secure = self.secure;
+        connection.handshake = self.handshake;
+        connection.keys = self.keys;
         connection
     }
 }

@@ -1,10 +1,11 @@
 //! Describes the connection to [`Reach`], and carries out its decisions.
 
-use super::handshake::Handshake;
 use super::{Connection, Phase};
 use crate::error::ResetCode;
+use crate::handshake::Handshake;
 use crate::reach::{Action, Context, Inbound, Reach, Situation, Stage};
 use crate::time::Time;
+use crate::wire::Options;
 
 impl Connection {
     /// Passes an event to `reach`, and carries out the actions that it asks for.
@@ -33,18 +34,20 @@ impl Connection {
         let has_unacked = self.sender.snd_una() < self.sender.snd_nxt();
         Situation {
             now: self.latest,
-            stage: match (self.phase, &self.handshake) {
-                (Phase::Opening, Handshake::SynSent(_)) => Stage::SynSent,
-                (Phase::Opening, _) => Stage::Tls,
-                (Phase::Open, Handshake::Done) => Stage::Confirmed,
-                (Phase::Open, _) => Stage::Confirming,
-                (Phase::Closed, _) => Stage::Closed,
+            stage: match self.phase {
+                Phase::Opening if self.handshake_is(Handshake::is_syn_sent) => Stage::SynSent,
+                Phase::Opening => Stage::Tls,
+                Phase::Open if self.is_confirmed() => Stage::Confirmed,
+                Phase::Open => Stage::Confirming,
+                Phase::Closed => Stage::Closed,
             },
             is_secure: self.is_secure(),
             is_loopback: self.reach.routing.is_loopback(),
             peer_has_tcp: match self.peer {
                 Some(peer) => peer.has_tcp,
-                None => self.secure.as_ref().is_some_and(|it| it.peer_has_tcp()),
+                None => {
+                    self.handshake_is(|it| it.tls_peer().is_some_and(|it| it.has(Options::TCP)))
+                }
             },
             pto: self.recovery.pto(),
             srtt: self.recovery.rtt().srtt(),
@@ -54,7 +57,7 @@ impl Connection {
             has_data: self.has_data_outstanding(),
             is_all_acked: self.is_all_acked(),
             awaits_stream_ack: has_unacked && !self.sender.is_peer_short(),
-            is_released: self.released,
+            is_released: self.ending.is_released(),
             inbound: self.inbound(),
             data_pause_max: self.acks.pause_max(),
             idle_probe: self.config.idle_probe(),
@@ -113,15 +116,17 @@ impl Connection {
                 }
             }
             Action::HandshakeMoved => {
-                self.cached_path = None;
+                if let Some(handshake) = &mut self.handshake {
+                    handshake.on_moved();
+                }
                 self.apply_transport();
             }
             Action::RepeatHandshake => {
-                if let Some(secure) = &mut self.secure {
-                    secure.retransmit_on_link();
+                if let Some(handshake) = &mut self.handshake {
+                    handshake.retransmit_on_link();
                 }
             }
-            Action::Retransmit => self.wants.probes = self.wants.probes.max(1),
+            Action::Retransmit => self.probes_due = self.probes_due.max(1),
             Action::ForgetFlight => {
                 self.recovery.forget_probes(now, &mut self.outcome);
                 self.mtu.on_rebound();
@@ -131,7 +136,7 @@ impl Connection {
             Action::Fail(reason) => self.fail(self.reach.explain(reason)),
             Action::TimeOut(reason) => {
                 if self.phase == Phase::Open {
-                    self.wants.reset = Some(ResetCode::TIMED_OUT);
+                    self.ending.queue_reset(ResetCode::TIMED_OUT);
                 }
                 self.fail(reason);
             }

@@ -52,7 +52,7 @@ impl Connection {
     /// Describes the incoming stream. Returns `None` if it has ended.
     pub fn inflow(&self) -> Option<Inflow> {
         let is_open = self.phase == Phase::Open
-            && !self.failed
+            && !self.ending.is_failed()
             && self.receiver.half().final_size().is_none();
         is_open.then(|| Inflow {
             received: self.receiver.highest().get(),

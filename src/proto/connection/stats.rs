@@ -5,13 +5,13 @@ pub(super) mod limits;
 
 use std::net::SocketAddr;
 
-use super::handshake::Handshake;
-use super::lifecycle::{self, TcpState};
 use super::stats::info::Info;
 use super::stats::info::Load;
+use super::tcp_state::{self, TcpState};
 use super::{Connection, Phase};
 use crate::config::Config;
 use crate::error::ResetCode;
+use crate::handshake::Handshake;
 use crate::limits::heap_total;
 use crate::recovery::RecoverySnapshot;
 use crate::stream::SendHalf;
@@ -21,25 +21,25 @@ use crate::wire::ConnectionId;
 impl Connection {
     /// Returns whether the handshake has completed and the connection has not failed since.
     pub fn is_open(&self) -> bool {
-        self.phase != Phase::Opening && !self.failed
+        self.phase != Phase::Opening && !self.ending.is_failed()
     }
 
     /// Returns whether the peer is known to have completed the handshake, and the connection is not
     /// closed.
     pub fn is_confirmed(&self) -> bool {
-        self.phase == Phase::Open && matches!(self.handshake, Handshake::Done)
+        self.phase == Phase::Open && !self.handshake_is(Handshake::is_confirming)
     }
 
     /// Returns whether the connection ended with a reset or an error, even if that was already
     /// reported.
     pub fn is_failed(&self) -> bool {
-        self.failed
+        self.ending.is_failed()
     }
 
     /// Returns whether all written data, and the FIN if one is due, is acknowledged. After
     /// [`Connection::release`], the queued datagrams must have been sent as well.
     pub fn is_all_acked(&self) -> bool {
-        self.sender.is_all_acked() && !(self.released && self.datagrams.is_waiting())
+        self.sender.is_all_acked() && !(self.ending.is_released() && self.datagrams.is_waiting())
     }
 
     /// Returns whether the peer has reported that its application has read all written data.
@@ -80,13 +80,17 @@ impl Connection {
 
     /// Returns the equivalent TCP state (RFC 9293 s3.3.2).
     pub fn state(&self) -> TcpState {
-        match (self.phase, &self.handshake) {
-            (Phase::Opening, _) => TcpState::SynSent,
-            (Phase::Closed, _) if self.failed => TcpState::Closed,
-            (Phase::Open, Handshake::Confirming { .. }) if self.sender.half() == SendHalf::Open => {
+        match self.phase {
+            Phase::Opening => TcpState::SynSent,
+            Phase::Closed if self.ending.is_failed() => TcpState::Closed,
+            Phase::Open if !self.is_confirmed() && self.sender.half() == SendHalf::Open => {
                 TcpState::SynReceived
             }
-            _ => lifecycle::tcp_state(self.sender.half(), self.receiver.half(), self.fin_order),
+            _ => tcp_state::tcp_state(
+                self.sender.half(),
+                self.receiver.half(),
+                self.ending.fin_order(),
+            ),
         }
     }
 
@@ -185,7 +189,7 @@ impl Connection {
             silence: unanswered.max(probing).unwrap_or_default(),
             failovers: self.counters.failovers,
             peer_incarnation: self.peer.and_then(|peer| peer.incarnation),
-            reset_code: self.reset_code.map(ResetCode::get),
+            reset_code: self.ending.reset_code().map(ResetCode::get),
             socket_drops: 0,
         }
     }

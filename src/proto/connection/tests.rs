@@ -3,6 +3,7 @@
 use self::socket::{flush_all, flush_one};
 use super::*;
 use crate::drive::{News, SendOutcome};
+use crate::error::{CloseReason, ResetCode};
 use crate::wire::Offset;
 use crate::wire::{Batch, Body, ConnectionId, Ecn, Meta, Packet, decode};
 
@@ -267,6 +268,7 @@ impl Pair {
             local_cid: cid(22),
             peer_cid: cid(11),
             local_first: PacketNumber::new(9_000),
+            local_incarnation: 2,
             peer_first: PacketNumber::new(5_000),
             window: Window::new(self.config.receive_window()),
             promised_window: Window::new(self.config.receive_window()),

@@ -138,7 +138,7 @@ impl Connection {
             limit: self.limits.current().map_or("", limit_name),
             remote: self.reach.routing.route().remote,
             transport: self.transport(),
-            is_finished: self.phase == Phase::Closed && !self.failed,
+            is_finished: self.phase == Phase::Closed && !self.ending.is_failed(),
         };
         let metrics = Metrics {
             min_rtt: snapshot.min_rtt,

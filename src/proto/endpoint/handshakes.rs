@@ -25,7 +25,8 @@ use self::slices::Slices;
 use self::starts::Starts;
 use super::network::Network;
 use super::{Endpoint, Handle};
-use crate::connection::{Connection, FragmentSet};
+use crate::connection::Connection;
+use crate::handshake::FragmentSet;
 use crate::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKES_MAX, TLS_HANDSHAKES_MEMORY};
 use crate::time::Time;
 

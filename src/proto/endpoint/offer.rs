@@ -1,6 +1,7 @@
 //! The transport parameters that a listener announces in its SYNACKs.
 
-use crate::config::{Config, TcpMode};
+use crate::config::Config;
+use crate::handshake::announced_options;
 use crate::stream::first_window;
 use crate::wire::{Options, Window};
 
@@ -21,18 +22,7 @@ impl Offer {
             window: Window::new(config.receive_window),
             max_datagram: config.udp_payload_max,
             is_fast: config.is_secure() && config.fast_handshake(),
-            options: Options {
-                max_ack_delay: Some(config.max_ack_delay),
-                idle_timeout: config.idle_timeout,
-                dgram_max: Some(config.datagram_max).filter(|max| *max > 0),
-                features: Some(Options::features(
-                    config.is_secure(),
-                    config.fec(),
-                    config.tcp() != TcpMode::Off,
-                )),
-                incarnation: Some(incarnation),
-                ..Options::default()
-            },
+            options: announced_options(config, incarnation),
         }
     }
 

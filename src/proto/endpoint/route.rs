@@ -8,8 +8,9 @@ use super::stateless::{REPLY_BYTES, StatelessReply, check_unicast, is_odd, may_r
 use super::table::CreatedBy;
 use super::time_wait::{ACK_BYTES, LateAction, LatePacket};
 use super::{Arrival, DropReason, Endpoint, FastOpen, Handle, Listening};
-use crate::connection::{HELLO_BYTES_MAX, PassiveOpen};
+use crate::connection::PassiveOpen;
 use crate::error::ResetCode;
+use crate::handshake::HELLO_BYTES_MAX;
 use crate::limits::{DATAGRAM_MIN, SYN_BYTES};
 use crate::time::Time;
 use crate::wire::{
@@ -212,7 +213,7 @@ impl Endpoint {
                 first: issued.first,
                 age: Duration::ZERO,
             };
-            let mut open = passive_open(incoming.meta, issued.cid, &verified);
+            let mut open = passive_open(incoming.meta, self.incarnation, issued.cid, &verified);
             open.rtt = None;
             let (hello, cookie) = (hello.into(), issued.cookie.into());
             let fast = Some(Box::new(FastOpen { hello, cookie }));
@@ -368,7 +369,7 @@ impl Endpoint {
         if !self.handshakes.make_room_to_wait(incoming.now, network) {
             return Err(DropReason::BacklogFull);
         }
-        let mut open = passive_open(incoming.meta, dcid, &verified);
+        let mut open = passive_open(incoming.meta, self.incarnation, dcid, &verified);
         // Take no RTT sample from a retransmission (Karn's algorithm). The client's first packet
         // may have been lost, or dropped because the backlog was full.
         if packet.pn != open.peer_first.truncate() {
@@ -393,7 +394,12 @@ impl Endpoint {
 }
 
 /// Builds the parameters of an incoming connection from its verified cookie.
-fn passive_open(meta: &Meta, local_cid: ConnectionId, verified: &VerifiedCookie) -> PassiveOpen {
+fn passive_open(
+    meta: &Meta,
+    local_incarnation: u64,
+    local_cid: ConnectionId,
+    verified: &VerifiedCookie,
+) -> PassiveOpen {
     let params = &verified.params;
     PassiveOpen {
         remote: meta.from,
@@ -401,6 +407,7 @@ fn passive_open(meta: &Meta, local_cid: ConnectionId, verified: &VerifiedCookie)
         local_cid,
         peer_cid: params.cid,
         local_first: verified.first,
+        local_incarnation,
         peer_first: params.first,
         window: params.window,
         promised_window: verified.advertised,

@@ -49,6 +49,8 @@ const PROTO: &[(&str, &[&str])] = &[
     ("trace", &["wire"]),
     ("recovery", &["wire", "congestion", "trace"]),
     ("reach", &["wire"]),
+    ("keys", &["wire"]),
+    ("handshake", &["wire", "fec", "recovery", "keys"]),
     (
         "connection",
         &[
@@ -59,11 +61,20 @@ const PROTO: &[(&str, &[&str])] = &[
             "trace",
             "recovery",
             "reach",
+            "keys",
+            "handshake",
         ],
     ),
     (
         "endpoint",
-        &["wire", "stream", "recovery", "reach", "connection"],
+        &[
+            "wire",
+            "stream",
+            "recovery",
+            "reach",
+            "handshake",
+            "connection",
+        ],
     ),
     (
         "drive",

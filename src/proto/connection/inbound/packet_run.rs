@@ -81,7 +81,7 @@ impl Connection {
             && number.plus(len_u64(packets.datagrams().len())).get() < NUMBER_MAX;
         let is_flowing = self.phase == Phase::Open
             && !self.acks.is_eager()
-            && !self.released
+            && !self.ending.is_released()
             && self.reach.routing.is_current(self.arrival, meta)
             && !self.reach.path().is_changing()
             && !self.recovery.log().is_on();

@@ -6,6 +6,7 @@
 
 use crate::connection::{Budget, Connection, Phase};
 use crate::error::ResetCode;
+use crate::handshake::Handshake;
 use crate::stream::budget::Account;
 use crate::stream::{Truncation, first_window};
 use crate::time::Time;
@@ -144,7 +145,7 @@ impl Connection {
     /// Attaches a new connection to its endpoint's memory budget.
     pub(crate) fn set_budget(&mut self, budget: Arc<Budget>) {
         self.account = Account::with(budget);
-        if self.account.is_tight() && self.syn_sent().is_some() {
+        if self.account.is_tight() && self.handshake_is(Handshake::is_syn_sent) {
             let window = first_window(self.config.receive_window(), self.account.share());
             self.receiver.set_first_window(window);
         }
@@ -188,7 +189,7 @@ impl Connection {
         if keeps_received && unacked <= unread {
             return false;
         }
-        self.wants.reset = Some(ResetCode::RESOURCES);
+        self.ending.queue_reset(ResetCode::RESOURCES);
         self.fail(Truncation::Evicted.reason());
         if !keeps_received {
             self.pending

@@ -1,7 +1,6 @@
 //! The fast path for a poll that finds nothing to send, which follows every packet that is received
 //! or sent. It leaves the same state as the general path.
 
-use crate::connection::handshake::Handshake;
 use crate::connection::{Connection, Phase};
 use crate::recovery::Limit;
 use crate::stream::SendHalf;
@@ -58,9 +57,9 @@ impl Connection {
         self.sender.snd_nxt() < self.sender.end()
             || self.sender.has_lost()
             || self.sender.half() != SendHalf::Open
-            || self.released
+            || self.ending.is_released()
             || self.datagrams.is_waiting()
-            || self.wants.probes > 0
+            || self.probes_due > 0
             || (self.recovery.has_recent_loss() && self.may_need_repair())
     }
 
@@ -73,11 +72,9 @@ impl Connection {
     pub(super) fn may_send_unbatched(&self) -> bool {
         !self.config.fast_paths
             || self.phase != Phase::Open
-            || !matches!(self.handshake, Handshake::Done)
-            || self.wants.reset.is_some()
-            || self.rendezvous.is_some()
+            || self.handshake.is_some()
+            || self.ending.has_reset_due()
             || self.reach.routing.has_alternatives()
-            || self.has_tls_handshake()
             || self.reach.path().has_message()
             || self.reach.path().is_changing()
     }

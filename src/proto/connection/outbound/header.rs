@@ -2,7 +2,7 @@
 //! block, so none can leave out the cookie or the room for the authentication tag.
 
 use crate::connection::Connection;
-use crate::connection::handshake::Handshake;
+use crate::handshake::Handshake;
 use crate::time::Time;
 use crate::wire::{AckFields, Kind, Options, PacketBuilder, PacketNumber};
 
@@ -37,7 +37,7 @@ impl Connection {
     ) -> PacketBuilder<'b> {
         let dcid = self.peer.map(|peer| peer.cid);
         let mut packet = PacketBuilder::new(room, kind, dcid, number);
-        if self.is_secure() {
+        if self.keys.is_some() {
             packet.reserve_tag();
         }
         // Vary the reserved bit, so that receivers keep ignoring it. It need not be unpredictable.
@@ -46,7 +46,7 @@ impl Connection {
             self.put_ack(&mut packet, ack);
         }
         // Any numbered packet may be the first to reach the server, which has no state yet.
-        if let cookie @ Some(_) = self.handshake.cookie().filter(|_| kind.is_numbered()) {
+        if let cookie @ Some(_) = self.cookie().filter(|_| kind.is_numbered()) {
             packet.options(&Options {
                 cookie,
                 ..Options::default()
@@ -57,13 +57,18 @@ impl Connection {
 
     /// Returns the bytes of a numbered packet that has neither an ACK block nor a payload.
     pub(super) fn header_len(&self) -> usize {
-        self.overhead() + self.handshake.cookie().map_or(0, Options::cookie_len)
+        self.overhead() + self.cookie().map_or(0, Options::cookie_len)
+    }
+
+    #[inline(always)]
+    fn cookie(&self) -> Option<&[u8]> {
+        self.handshake.as_ref()?.cookie()
     }
 
     /// Returns whether the next packet with room for an ACK block should carry one.
     #[inline(always)]
     pub(super) fn owes_ack(&self) -> bool {
-        self.acks.is_pending() || matches!(self.handshake, Handshake::Confirming { .. })
+        self.acks.is_pending() || self.handshake_is(Handshake::is_confirming)
     }
 
     #[inline(always)]

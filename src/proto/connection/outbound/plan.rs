@@ -38,7 +38,7 @@ impl Connection {
         if self.is_amplification_limited() {
             return None;
         }
-        if self.wants.probes > 0 {
+        if self.probes_due > 0 {
             return Some(Plan::TimeoutProbe);
         }
         let data = self.stream_plan(now, batch);

@@ -3,23 +3,20 @@
 
 use super::ack_within;
 use super::header::WithAck;
-use crate::connection::handshake::Handshake;
 use crate::connection::{Connection, Phase};
-use crate::limits::{DATAGRAM_MIN, SYN_BYTES};
+use crate::handshake::{Egress, Handshake};
+use crate::limits::DATAGRAM_MIN;
 use crate::reach::{Carrier, PATH_BYTES_MAX, Reach, RouteTest};
 use crate::recovery::Contents;
-use crate::time::{Time, Timer};
-use crate::wire::{Batch, Flags, Kind, Options, PacketBuilder, PathMessage, Transmit};
+use crate::time::Time;
+use crate::wire::{Batch, Flags, Kind, PathMessage, Transmit};
 
 /// The size of an ACK block with ECN counts and a single range.
 const ACK_BLOCK_BYTES: usize = 28 + 12;
-/// How many SYNs over UDP have the base size, if TCP may work instead. The next leaves after about
-/// 1.4 s.
-const PADDED_SYNS: u32 = 3;
 
 impl Connection {
     pub(super) fn poll_reset(&mut self, _now: Time, batch: &mut Batch) -> Option<Transmit> {
-        let code = self.wants.reset.take()?;
+        let code = self.ending.take_reset()?;
         let highest = self.sender.snd_nxt();
         let mut packet = self.start_packet(batch.room(DATAGRAM_MIN)?, Kind::Rst, None);
         packet.aux(code.get());
@@ -30,77 +27,12 @@ impl Connection {
         Some(route.transmit(self.mark))
     }
 
-    pub(super) fn poll_syn(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
-        self.syn_sent().filter(|syn| syn.due)?;
-        if self.reach.routing.is_over_tcp() {
-            return None;
+    pub(super) fn poll_handshake(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+        let egress = self.with_handshake(now, |it, cx| it.poll_transmit(batch, cx))??;
+        if egress == Egress::NewestLink {
+            self.departure = self.reach.routing.newest_link();
         }
-        let jitter = self.random.next().to_be_bytes();
-        let (copies, spacing) = (self.handshake_copies(), self.copy_spacing());
-        let syn = self.syn_sent()?;
-        let is_first = syn.attempts == 0;
-        let (clock, next) = match is_first && syn.copies < copies {
-            true => (syn.on_copy_sent(now), now + spacing),
-            false => syn.on_sent(now, jitter[0]),
-        };
-        // One connection in sixteen sends an unknown option, so that peers keep ignoring unknown
-        // options.
-        syn.grease.get_or_insert(jitter[1] < 16);
-        self.timers.set(Timer::Syn, next);
-        if !is_first {
-            self.forget_early_fragments();
-        }
-        // A retransmitted SYN is small, in case the path is too narrow for the first.
-        self.build_syn(clock, is_first, batch)?;
-        Some(self.reach.routing.route().transmit(self.mark))
-    }
-
-    fn build_syn(&mut self, clock: u32, with_hello: bool, batch: &mut Batch) -> Option<()> {
-        let syn = self.syn_sent()?;
-        let (service, incarnation) = (syn.service, syn.incarnation);
-        let is_early = syn.attempts <= PADDED_SYNS;
-        let options = Options {
-            grease: syn.grease.unwrap_or(false),
-            ..self.opening_options(incarnation)
-        };
-        let opening = self.opening(clock, service);
-        let hello = with_hello.then(|| self.client_hello()).flatten();
-        // Where only small UDP packets pass, TCP must win the race, or TLS would stall for a second.
-        let is_padded = is_early && self.is_secure() && self.reach.may_fall_back();
-        let size = match hello.is_some() || is_padded {
-            true => DATAGRAM_MIN,
-            false => SYN_BYTES,
-        };
-        let mut packet = PacketBuilder::new(batch.room(size)?, Kind::Syn, None, self.local_first);
-        packet.opening(&opening);
-        packet.options(&options);
-        packet.payload(&hello.unwrap_or_default());
-        packet.pad_to(size);
-        let len = packet.finish();
-        batch.push(len);
-        Some(())
-    }
-
-    /// Builds the response to the peer's SYN in a simultaneous open.
-    pub(super) fn poll_syn_ack(&mut self, _now: Time, batch: &mut Batch) -> Option<Transmit> {
-        if self.phase == Phase::Closed {
-            return None;
-        }
-        let rendezvous = self.rendezvous.as_deref_mut()?;
-        let clock = rendezvous.syn_ack_due.take()?;
-        let (token, incarnation) = (rendezvous.token, rendezvous.incarnation);
-        let peer_cid = rendezvous.params.map(|params| params.cid)?;
-        let (opening, options) = (
-            self.opening(clock, token),
-            self.opening_options(incarnation),
-        );
-        let room = batch.room(SYN_BYTES)?;
-        let mut packet = PacketBuilder::new(room, Kind::SynAck, Some(peer_cid), self.local_first);
-        packet.opening(&opening);
-        packet.options(&options);
-        let len = packet.finish();
-        batch.push(len);
-        Some(self.reach.routing.route().transmit(self.mark))
+        Some(self.reach.routing.route().transmit(None))
     }
 
     pub(super) fn poll_path(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
@@ -151,13 +83,13 @@ impl Connection {
     /// Builds a packet that tests a route, if one is due.
     pub(super) fn poll_route_test(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
         let test = self.reach.routing.poll_route_test()?;
-        match (test, self.syn_sent().map(|syn| syn.stamp(now))) {
-            (_, Some(clock)) => {
+        match test {
+            _ if self.handshake_is(Handshake::is_syn_sent) => {
                 batch.set_wants_seal(false);
-                self.build_syn(clock, true, batch)?;
+                self.with_handshake(now, |it, cx| it.build_trial_syn(batch, cx))??;
             }
             _ if self.phase != Phase::Open => return None,
-            (RouteTest::Probe(_), _) => self.build_bare_probe(now, batch)?,
+            RouteTest::Probe(_) => self.build_bare_probe(now, batch)?,
             _ => self.build_test_ack(now, test, batch)?,
         }
         self.departure = match test {
@@ -243,8 +175,7 @@ impl Connection {
 
     /// Builds an MTU probe, if one is wanted and the handshake is confirmed.
     pub(super) fn poll_mtu_probe(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
-        let opened = self.phase == Phase::Open && matches!(self.handshake, Handshake::Done);
-        let size = self.wanted_mtu_probe(now).filter(|_| opened)?;
+        let size = self.wanted_mtu_probe(now).filter(|_| self.is_confirmed())?;
         let room = batch.room(usize::from(size))?;
         self.mark = self.recovery.mark();
         let mut packet = self.start_packet(room, Kind::Probe, None);

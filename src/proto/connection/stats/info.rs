@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::connection::lifecycle::TcpState;
+use crate::connection::tcp_state::TcpState;
 use crate::recovery::EcnState;
 use crate::wire::Transport;
 

@@ -170,20 +170,11 @@ fn duplicate_icmp_errors_count_once() {
 /// timeout.
 #[test]
 fn peer_ack_delay_is_capped() {
-    let mut pair = Pair::open(Config::default());
-    let params = crate::connection::handshake::open::PeerParameters {
-        cid: cid(22),
-        first: PacketNumber::new(9_000),
-        window: Window::new(1),
-        max_datagram: 1_200,
+    let pair = Pair::new(Config::default());
+    let open = PassiveOpen {
         max_ack_delay: Some(Duration::from_secs(4_294)),
-        idle_timeout: None,
-        dgram_max: None,
-        features: None,
-        incarnation: None,
-        rtt: None,
+        ..pair.passive_open()
     };
-    let now = pair.now;
-    pair.client.establish(now, params);
-    assert!(pair.client.recovery.pto() < Duration::from_secs(2));
+    let server = Connection::accept(pair.now, open, pair.config.clone(), 2);
+    assert!(server.recovery.pto() < Duration::from_secs(2));
 }

@@ -76,16 +76,15 @@ impl Connection {
     /// A driver calls this before the first input. `local` is this side's address, and `wall`
     /// returns the time since the Unix epoch, if the driver has a wall clock.
     pub fn open_trace(&mut self, local: SocketAddr, wall: fn() -> Option<Duration>) -> Tracer {
-        use crate::connection::handshake::Handshake;
         use crate::trace::{About, Role};
 
         let Some(traces) = self.config.traces().cloned() else {
             return Tracer::default();
         };
-        let is_client = matches!(self.handshake, Handshake::SynSent(_));
-        let (role, id) = match self.peer_cid().or_else(|| self.tls_peer_cid()) {
-            Some(client) if !is_client => (Role::Server, client),
-            _ => (Role::Client, self.local_cid),
+        let claimed = || Some(self.handshake.as_ref()?.tls_peer()?.cid);
+        let (role, id) = match self.peer_cid().or_else(claimed) {
+            Some(client) => (Role::Server, client),
+            None => (Role::Client, self.local_cid),
         };
         let about = About {
             role,

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use super::pool::Member;
-use crate::connection::FragmentSet;
 use crate::endpoint::network::Network;
 use crate::endpoint::{Handle, after};
+use crate::handshake::FragmentSet;
 use crate::time::Time;
 
 /// In this time, a client retransmits at least three times.

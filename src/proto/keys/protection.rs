@@ -62,7 +62,7 @@ pub(super) struct Protection {
 }
 
 #[derive(PartialEq, Eq, Debug)]
-pub(super) enum Refusal {
+pub(crate) enum Refusal {
     Replayed,
     Forged,
     /// So many packets have failed authentication that the cipher's integrity limit is reached. A
@@ -72,7 +72,7 @@ pub(super) enum Refusal {
 
 /// Returns how many nonce counter values to reserve for each key, given the number of datagrams
 /// after which a key update is due. The argument and the result are base-2 logarithms.
-pub(super) fn span_log2(life_log2: u8) -> u8 {
+pub(crate) fn span_log2(life_log2: u8) -> u8 {
     life_log2.max(SPAN_LOG2_MIN)
 }
 

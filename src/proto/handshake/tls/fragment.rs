@@ -45,6 +45,22 @@ impl FragmentId {
     }
 }
 
+/// What an unencrypted DGRAM packet carries in secure mode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum TlsPacket {
+    Fragment,
+    Status,
+}
+
+impl TlsPacket {
+    pub(crate) fn of(id: u64) -> Option<Self> {
+        match id {
+            Status::ID => Some(TlsPacket::Status),
+            _ => FragmentId::from_wire(id).map(|_| TlsPacket::Fragment),
+        }
+    }
+}
+
 /// A set of one side's fragments.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct FragmentSet(u128);

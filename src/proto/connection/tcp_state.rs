@@ -1,21 +1,7 @@
-//! The order in which the two directions close, and TCP's states (RFC 9293 s3.3.2). Those are derived
-//! from both halves, for diagnostics only.
+//! TCP's states (RFC 9293 s3.3.2). They are derived from the two directions, for diagnostics only.
 
-use serde::{Deserialize, Serialize};
-
+use super::ending::FinOrder;
 use crate::stream::{RecvHalf, SendHalf};
-
-/// Which side closed first, as seen from this side. The side that closed first enters TIME_WAIT.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) enum FinOrder {
-    /// Neither side has closed.
-    #[default]
-    None,
-    /// Active close: this side shut down writing before the peer's stream was complete.
-    OursFirst,
-    /// Passive close: the peer's stream was complete before this side shut down writing.
-    TheirsFirst,
-}
 
 /// Returns the RFC 9293 state that corresponds to the two halves, after the handshake.
 pub(super) fn tcp_state(send: SendHalf, recv: RecvHalf, order: FinOrder) -> TcpState {

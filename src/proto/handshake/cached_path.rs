@@ -1,0 +1,81 @@
+//! What a connection learns from earlier ones to the same peer, and passes on to later ones (RFC
+//! 9040).
+//!
+//! The metrics only decide whether the first packets are protected by redundancy. They never reach
+//! the congestion controller.
+//!
+//! Both sides start with the cached loss rate, weighted as at most 64 packets. They ignore it if the
+//! handshake's RTT differs by more than a factor of two, or if the local address has changed.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::fec::{RTT_MIN, repair_packets};
+use crate::recovery::{LossCounts, SharedPeer};
+use crate::time::Time;
+
+/// The measurements of the path to one IP address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PathMetrics {
+    pub(crate) peer: IpAddr,
+    /// The local address, if the driver knows it.
+    pub local: Option<IpAddr>,
+    pub(crate) min_rtt: Duration,
+    pub(crate) loss: LossCounts,
+}
+
+impl PathMetrics {
+    /// Returns whether an RTT could be from the same path as these metrics.
+    pub(crate) fn matches_rtt(&self, rtt: Duration) -> bool {
+        (self.min_rtt / 2..=self.min_rtt.saturating_mul(2)).contains(&rtt)
+    }
+}
+
+/// What a connection knows about its path during the handshake.
+#[derive(Debug)]
+pub(crate) struct CachedPath {
+    metrics: PathMetrics,
+    /// Whether the handshake's packets get copies, which no congestion control limits.
+    has_copies: bool,
+}
+
+impl CachedPath {
+    /// Returns `None` unless the path loses packets, and redundancy can save time on it.
+    pub(crate) fn new(
+        now: Time,
+        (metrics, peer): (PathMetrics, Option<&SharedPeer>),
+        config: &Config,
+    ) -> Option<Self> {
+        let is_useful = config.fec() && metrics.loss.rate() > 0.0 && metrics.min_rtt >= RTT_MIN;
+        is_useful.then(|| CachedPath {
+            metrics,
+            has_copies: peer.is_none_or(|it| it.grant_copies(now)),
+        })
+    }
+
+    pub(super) fn is_valid_from(&self, local: IpAddr) -> bool {
+        self.metrics.local.is_none_or(|measured| measured == local)
+    }
+
+    /// Returns how many extra copies of each handshake packet to send.
+    pub(super) fn copies(&self) -> u16 {
+        if !self.has_copies {
+            return 0;
+        }
+        // A copy is of use only if the response arrives too, which doubles the risk.
+        let loss = self.metrics.loss.rate();
+        repair_packets(1, loss).max(repair_packets(1, loss * 2.0))
+    }
+
+    /// Returns the time between copies of a SYN, so that a short burst of loss spares one.
+    pub(super) fn copy_spacing(&self) -> Duration {
+        (self.metrics.min_rtt / 8).min(Duration::from_millis(10))
+    }
+
+    /// Returns the cached loss, unless the handshake's RTT shows another path.
+    pub(super) fn loss_for(&self, rtt: Option<Duration>) -> Option<LossCounts> {
+        let is_same_path = rtt.is_none_or(|rtt| self.metrics.matches_rtt(rtt));
+        is_same_path.then_some(self.metrics.loss)
+    }
+}
