@@ -20,7 +20,7 @@
 //! bandwidth-delay product. The flight is the bytes in flight. Noise is random loss that does not
 //! indicate congestion. Headroom is capacity that the flow leaves unused for other flows.
 //!
-//! Deviations from the draft, which [`Bbr::by_the_draft`] disables:
+//! Deviations from the draft:
 //!
 //! * In Down, Cruise and ProbeRTT, loss without a queue does not lower the short-term bounds if it
 //!   is within the noise level (1%, or the configured loss tolerance). Higher loss without a queue
@@ -150,7 +150,6 @@ pub struct Bbr {
     reverse_queue: Option<Box<ReverseQueue>>,
     /// Bytes that may be in flight in addition to `cwnd`, to outlast a burst of random loss.
     burst_allowance: u64,
-    by_the_draft: bool,
     random: Random,
     state: State,
     rounds: Rounds,
@@ -302,7 +301,6 @@ impl Bbr {
             queue_bound: None,
             reverse_queue: None,
             burst_allowance: 0,
-            by_the_draft: false,
             random: Random::new(setup.seed),
             state: State::Startup,
             rounds: Rounds::default(),
@@ -346,16 +344,6 @@ impl Bbr {
             head_start: HeadStart::OVER,
             // A burst limit implies a buffer that is too small for a flight.
             capacity: (setup.max_burst_segments >= BURST_SEGMENTS).then(Box::default),
-            ..Bbr::new(setup)
-        }
-    }
-
-    /// Creates a controller that follows the draft exactly, without this crate's modifications. It
-    /// is intended for comparisons.
-    pub fn by_the_draft(setup: Setup) -> Self {
-        Bbr {
-            by_the_draft: true,
-            head_start: HeadStart::OVER,
             ..Bbr::new(setup)
         }
     }
@@ -547,17 +535,17 @@ impl Bbr {
         }
         // A stall of a host or a link causes one round trip with both loss and a low rate. That rate
         // would last until the next probe, so the first round trip lowers only the bytes in flight.
-        if is_first && !self.by_the_draft {
+        if is_first {
             self.short_term.bw_shortterm = self.short_term.bw_shortterm.max(max_bw);
         }
     }
 
     /// Updates the minimum RTT filters (`UpdateMinRTT`).
     fn update_min_rtt(&mut self, rs: &Rs) {
-        if let Some(rtt) = rs.rtt.filter(|_| !self.by_the_draft) {
+        if let Some(rtt) = rs.rtt {
             self.min_rtt.confirm(rs.now, rtt);
         }
-        if !self.by_the_draft && self.state == State::ProbeRtt && self.probe_rtt.is_draining() {
+        if self.state == State::ProbeRtt && self.probe_rtt.is_draining() {
             self.min_rtt.keep(rs.now);
         }
         self.min_rtt.update(rs.now, rs.rtt);
@@ -570,7 +558,7 @@ impl Bbr {
         let is_down = self.state == State::ProbeBwDown;
         let is_draining = std::mem::replace(&mut self.was_draining, is_down) || is_down;
         let knows_path = self.state.is_probe_bw() || self.state == State::ProbeRtt;
-        if self.by_the_draft || !knows_path {
+        if !knows_path {
             return LossClass::Congestion;
         }
         self.losses.classify(self.loss_context(is_draining))
@@ -610,9 +598,6 @@ impl Bbr {
     /// plus the path's background loss, or up to twice the tolerated random loss (`noise`) if that
     /// is more.
     fn loss_thresh(&self) -> u64 {
-        if self.by_the_draft {
-            return LOSS_THRESH;
-        }
         let background = match self.random_loss {
             // The measured random loss takes its place.
             Some(_) => 0,

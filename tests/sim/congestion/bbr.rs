@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::congestion::{Bbr, Congestion};
+use aqueduct::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss};
 use aqueduct_testkit::statistics::jain;
 use aqueduct_testkit::{cases, tier};
@@ -12,11 +12,6 @@ use crate::sim::congestion::harness::{
     BulkSender, FlowPlan, Testbed, config, drop_tail, mbit, ms, secs,
 };
 use crate::sim::congestion::reference::reference_cubic;
-
-/// Returns BBR exactly as its draft specifies it, without this crate's deviations.
-fn by_the_draft() -> Congestion {
-    Congestion::custom(|setup| Box::new(Bbr::by_the_draft(setup)))
-}
 
 /// The results of one flow during the measurement period.
 #[derive(Clone, Copy, Debug)]
@@ -92,15 +87,6 @@ fn steady(congestion: &Congestion) -> Vec<(Outcome, Duration)> {
     cases(STEADY).map(outcome).collect()
 }
 
-/// BBR as the draft specifies it leaves 1% of the link unused as a pacing margin, and 2% for
-/// ProbeRTT.
-#[test]
-fn ietf_draft_bbr_saturates_bottleneck() {
-    for (got, _) in steady(&by_the_draft()) {
-        assert!((0.93..=0.99).contains(&got.used), "{got:?}");
-    }
-}
-
 /// This crate's BBR measures the minimum RTT without idling the link. It leaves only the 1% pacing
 /// margin unused, and its bandwidth probes fill part of that margin.
 #[test]
@@ -119,33 +105,6 @@ fn one_percent_loss_barely_reduces_goodput() {
         for loss in cases([0.01_f64, 0.005, 0.001]) {
             let share = with_loss(Congestion::Bbr, path, loss).goodput / lossless;
             assert!(share >= 0.97 * (1.0 - loss), "{path:?} {loss}: {share}");
-        }
-    }
-}
-
-/// In the BBR draft, the sending rate falls by the loss rate p in each round trip of
-/// ProbeBW_CRUISE. Over the N round trips of a probing cycle, it averages (1 - (1-p)^N) / (N p) of
-/// the lossless rate. This model does not apply from 2% loss on, where bandwidth probes end early.
-///
-/// For large N p the rate falls less than modeled, because each round trip uses the maximum of its
-/// rate samples instead of their mean. At 30 ms RTT and 1% loss the result is 1.22 times the model,
-/// so the upper bound is not checked there.
-#[test]
-#[ignore = "runs in the full tier"]
-fn ietf_draft_bbr_goodput_under_loss_matches_formula() {
-    let rate = tier(25, 100);
-    for (rtt, rounds) in cases([(30, 62.0_f64), (100, 25.0), (200, 12.0)]) {
-        let lossless = with_loss(by_the_draft(), (rate, rtt), 0.0).goodput;
-        for loss in cases([0.001_f64, 0.005, 0.01]) {
-            let model = (1.0 - (1.0 - loss).powf(rounds)) / (rounds * loss);
-            let share = with_loss(by_the_draft(), (rate, rtt), loss).goodput / lossless;
-            println!("share {share:.3}, model {model:.3}");
-            let ratio = share / model;
-            let skips_upper_bound = rounds * loss > 0.5;
-            assert!(
-                ratio >= 0.9 && (skips_upper_bound || ratio <= 1.15),
-                "{rtt} ms, {loss}: {ratio}"
-            );
         }
     }
 }

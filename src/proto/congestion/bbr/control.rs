@@ -91,7 +91,7 @@ impl Bbr {
         match self.state {
             // The whole window may be sent in one RTT, without waiting for the next probe.
             state if expects_more && state.is_probe_bw() => state.cwnd_gain(),
-            State::Startup if !self.by_the_draft => STARTUP_PACING_GAIN,
+            State::Startup => STARTUP_PACING_GAIN,
             State::ProbeBwCruise if self.cycle.is_draining_queue() => {
                 State::ProbeBwDown.pacing_gain()
             }
@@ -209,7 +209,6 @@ impl Bbr {
     fn bound_cwnd_for_model(&mut self) {
         let longterm = match self.state {
             State::Startup | State::Drain => UNBOUNDED,
-            State::ProbeBwDown if self.by_the_draft => self.long_term.inflight_longterm,
             State::ProbeBwRefill | State::ProbeBwUp => self.long_term.inflight_longterm,
             // The draft leaves no headroom in Down. But if a competing flow keeps the queue full,
             // Down lasts until the next probe. Without headroom here, the competing flow would
@@ -230,9 +229,6 @@ impl Bbr {
     /// is a queue that other flows keep filling.
     pub(super) fn inflight_with_headroom(&self) -> u64 {
         let headroom = self.long_term.with_headroom(self.mtu, self.min_pipe_cwnd());
-        if self.by_the_draft {
-            return headroom;
-        }
         if self.shares_full_queue() {
             let share = percent(self.long_term.inflight_longterm, SHARED_INFLIGHT);
             let least = self.bdp().max(self.min_pipe_cwnd());

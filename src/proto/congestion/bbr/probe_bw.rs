@@ -143,8 +143,7 @@ impl Bbr {
     /// delivery rate samples, and those would cut the rate further.
     fn keep_queue_short(&mut self, rs: &Rs) {
         let is_cut = self.short_term.bw_shortterm < self.max_bw.max_bw();
-        self.cycle.is_draining_queue = !self.by_the_draft
-            && !is_cut
+        self.cycle.is_draining_queue = !is_cut
             && if self.cycle.is_draining_queue {
                 !self.is_time_to_cruise(rs)
             } else {
@@ -245,7 +244,7 @@ impl Bbr {
     /// Returns whether the probe is building a queue without raising the rate, so that a third
     /// round of probing would only add delay. The draft has no such test, and queues a whole BDP.
     fn is_queueing_only(&self, rs: &Rs) -> bool {
-        !self.by_the_draft && self.has_queue(rs) && self.full_pipe.is_full_with_queue()
+        self.has_queue(rs) && self.full_pipe.is_full_with_queue()
     }
 
     /// Returns whether the RTT of this ACK shows a queue.
@@ -289,7 +288,7 @@ impl Bbr {
             AckPhase::ProbeFeedback | AckPhase::ProbeStopping
         );
         let is_over = self.state.is_probe_bw() && (is_probed || self.cycle.was_interrupted);
-        if is_over && !rs.is_idle && !self.by_the_draft {
+        if is_over && !rs.is_idle {
             // `max_bw` ignored the samples that the last ProbeRTT limited. When every cycle is
             // interrupted there may be no other samples, so add the latest rate.
             self.max_bw.update(self.short_term.bw_latest(), false);
@@ -335,8 +334,7 @@ impl Bbr {
     /// lose (`IsInflightTooHigh`). Unlike in the draft, a single lost packet is never too much,
     /// even though it is 2% or more of a window of up to fifty packets.
     pub(super) fn is_inflight_too_high(&self, lost: u64, tx_in_flight: u64) -> bool {
-        let single = if self.by_the_draft { 0 } else { self.mtu };
-        lost > part(tx_in_flight, self.loss_thresh(), 1_000).max(single)
+        lost > part(tx_in_flight, self.loss_thresh(), 1_000).max(self.mtu)
             && !(self.random_loss.as_ref()).is_some_and(|it| it.explains(lost, tx_in_flight))
     }
 
@@ -393,9 +391,6 @@ impl Bbr {
     /// last one left it. Competing with CUBIC in a buffer of one BDP, the flow then takes 70% of
     /// the link instead of 55%.
     fn safe_below(&self, tx_in_flight: u64) -> u64 {
-        if self.by_the_draft {
-            return tx_in_flight;
-        }
         let with_headroom = tx_in_flight - percent(tx_in_flight, PROBE_HEADROOM);
         with_headroom
             .max(self.inflight_without_queue())

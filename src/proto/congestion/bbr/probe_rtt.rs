@@ -118,11 +118,8 @@ impl Bbr {
     /// Returns the window during ProbeRTT (`ProbeRTTCwnd`).
     pub(super) fn probe_rtt_cwnd(&self) -> u64 {
         // The draft uses the model's current bandwidth.
-        let bw = match self.by_the_draft {
-            true => self.bw,
-            false => self.probe_rtt.bw,
-        };
-        percent(self.least_bdp(bw), PROBE_RTT_CWND_GAIN).max(self.min_pipe_cwnd())
+        let bdp = self.least_bdp(self.probe_rtt.bw);
+        percent(bdp, PROBE_RTT_CWND_GAIN).max(self.min_pipe_cwnd())
     }
 
     /// Returns the bandwidth that sizes the ProbeRTT window. It is the latest delivery rate if that

@@ -78,8 +78,7 @@ impl Bbr {
     /// A single delayed ACK also shows a low rate and a long RTT. To rule that out, the check also
     /// requires that `max_bw` has not grown.
     fn is_startup_queueing_only(&self, rs: &Rs) -> bool {
-        !self.by_the_draft
-            && !rs.app_limited
+        !rs.app_limited
             && self.full_pipe.has_stopped_growing()
             && !self.full_pipe.is_growth(self.max_bw.max_bw())
             && self.has_queue(rs)
@@ -114,7 +113,7 @@ impl Bbr {
             && (self.random_loss.as_ref())
                 .is_some_and(|it| it.explains_in_startup(rs.lost, rs.tx_in_flight, self.mtu));
         let context = self.loss_context(false);
-        !self.by_the_draft && self.losses.could_be_random(rs, &context, is_usual)
+        self.losses.could_be_random(rs, &context, is_usual)
     }
 
     /// Moves from Drain to ProbeBW once the queue is gone or Drain has taken too long

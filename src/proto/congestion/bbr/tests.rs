@@ -34,15 +34,6 @@ fn flow_in(state: State, path: Path) -> Flow {
     flow
 }
 
-/// Like `flow_in`, but without the deviations from the draft.
-fn draft_flow_in(state: State, path: Path) -> Flow {
-    let mut flow = Flow::new(path);
-    flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
-    flow.run_until(State::ProbeBwCruise, secs(60));
-    flow.run_until(state, secs(60));
-    flow
-}
-
 /// Returns the rate of `bytes` over `time` as a percentage of the path's bandwidth.
 fn share(flow: &Flow, bytes: u64, time: Duration) -> u64 {
     bytes * 100 / arithmetic::bytes_in(flow.path.rate, time)

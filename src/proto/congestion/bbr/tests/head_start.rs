@@ -44,9 +44,8 @@ fn delayed_ack_of_small_flight_preserves_window_tripling() {
 }
 
 #[test]
-fn draft_mode_and_burst_limit_disable_window_tripling() {
+fn burst_limit_disables_window_tripling() {
     let mut setup = Setup::new(1_200);
-    assert_eq!(windows(Bbr::by_the_draft(setup), |_| ()), DOUBLING);
     setup.max_burst_segments = 8;
     assert_eq!(windows(Bbr::new(setup), |_| ()), DOUBLING);
 }

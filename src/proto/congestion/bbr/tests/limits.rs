@@ -98,20 +98,16 @@ fn queue_overflow_sets_inflight_bound_just_above_bdp() {
 /// The bandwidth estimate is the maximum of many samples, and so slightly too high.
 #[test]
 fn cruise_drains_queue_from_overestimated_bandwidth() {
-    let longest = |by_the_draft| {
-        let mut flow = flow_in(State::ProbeBwCruise, default_path());
-        flow.bbr.by_the_draft = by_the_draft;
-        flow.path.rate = flow.path.rate * 97 / 100;
-        // Skip the ACKs of packets that waited in Startup's queue.
-        flow.run(100 * MS);
-        flow.rtts.clear();
-        let delivered = flow.run(secs(1));
-        assert_eq!(flow.bbr.state, State::ProbeBwCruise);
-        assert!(share(&flow, delivered, secs(1)) >= 99);
-        flow.rtts.iter().max().copied().unwrap_or_default()
-    };
-    assert!(longest(false) <= 48 * MS, "{:?}", longest(false));
-    assert!(longest(true) >= 60 * MS, "{:?}", longest(true));
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
+    flow.path.rate = flow.path.rate * 97 / 100;
+    // Skip the ACKs of packets that waited in Startup's queue.
+    flow.run(100 * MS);
+    flow.rtts.clear();
+    let delivered = flow.run(secs(1));
+    assert_eq!(flow.bbr.state, State::ProbeBwCruise);
+    assert!(share(&flow, delivered, secs(1)) >= 99);
+    let longest = flow.rtts.iter().max().copied().unwrap_or_default();
+    assert!(longest <= 48 * MS, "{longest:?}");
 }
 
 /// The lower rate at which Cruise drains a queue must not be mistaken for the path's bandwidth.
@@ -134,17 +130,6 @@ fn loss_with_standing_queue_counts_as_congestion() {
     flow.path.loss_ppm = 10_000;
     flow.run(secs(1));
     assert!(flow.bbr.short_term.bw_shortterm < flow.bbr.max_bw.max_bw());
-}
-
-#[test]
-fn draft_mode_loses_goodput_to_random_loss() {
-    let path = losing(default_path(), 10);
-    let mut flow = Flow::new(path);
-    flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
-    flow.run(secs(3));
-    let delivered = flow.run(secs(30));
-    let got = share(&flow, delivered, secs(30));
-    assert!((55..=85).contains(&got), "{got}");
 }
 
 #[test]
@@ -286,25 +271,21 @@ proptest! {
 
 #[test]
 fn one_burst_of_loss_does_not_lower_the_rate_until_the_next_probe() {
-    let share_after_burst = |by_the_draft| {
-        let mut flow = flow_in(State::ProbeBwCruise, default_path());
-        flow.bbr.by_the_draft = by_the_draft;
-        flow.run(200 * MS);
-        let usual = std::mem::replace(&mut flow.path.rate, default_path().rate / 2);
-        flow.run(60 * MS);
-        flow.path.loss_ppm = 500_000;
-        flow.run(10 * MS);
-        flow.path.loss_ppm = 0;
-        flow.run_while(flow.now + secs(1), |it| {
-            it.bbr.short_term.inflight_shortterm == UNBOUNDED
-        });
-        flow.path.rate = usual;
-        flow.run(200 * MS);
-        let delivered = flow.run(500 * MS);
-        share(&flow, delivered, 500 * MS)
-    };
-    let (ours, draft) = (share_after_burst(false), share_after_burst(true));
-    assert!(ours >= 95 && draft <= 80, "{ours} {draft}");
+    let mut flow = flow_in(State::ProbeBwCruise, default_path());
+    flow.run(200 * MS);
+    let usual = std::mem::replace(&mut flow.path.rate, default_path().rate / 2);
+    flow.run(60 * MS);
+    flow.path.loss_ppm = 500_000;
+    flow.run(10 * MS);
+    flow.path.loss_ppm = 0;
+    flow.run_while(flow.now + secs(1), |it| {
+        it.bbr.short_term.inflight_shortterm == UNBOUNDED
+    });
+    flow.path.rate = usual;
+    flow.run(200 * MS);
+    let delivered = flow.run(500 * MS);
+    let got = share(&flow, delivered, 500 * MS);
+    assert!(got >= 95, "{got}");
 }
 
 #[test]

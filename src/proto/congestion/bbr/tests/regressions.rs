@@ -102,13 +102,12 @@ fn startup_counts_loss_bursts_not_lost_packets() {
 
 /// Returns the bandwidth estimate after Startup as a percentage of the true one, with `loss_ppm`
 /// losses per million packets.
-fn rate_after_startup(by_the_draft: bool, seed: u64, loss_ppm: u64) -> u64 {
+fn rate_after_startup(seed: u64, loss_ppm: u64) -> u64 {
     let setup = Setup {
         seed,
         ..Setup::new(1_200)
     };
     let mut flow = Flow::with(default_path(), setup);
-    flow.bbr.by_the_draft = by_the_draft;
     flow.path.loss_ppm = loss_ppm;
     flow.run_while(flow.now + secs(5), |flow| flow.bbr.state == State::Startup);
     assert!(flow.bbr.full_pipe.full_bw_reached, "{loss_ppm}");
@@ -118,16 +117,15 @@ fn rate_after_startup(by_the_draft: bool, seed: u64, loss_ppm: u64) -> u64 {
 #[test]
 fn high_loss_ends_startup_despite_rate_growth() {
     for seed in 0..20 {
-        let draft = rate_after_startup(true, seed, 100_000);
-        let ours = rate_after_startup(false, seed, 300_000);
-        assert!(draft <= 50 && ours <= 50, "seed {seed}: {draft} {ours}");
+        let rate = rate_after_startup(seed, 300_000);
+        assert!(rate <= 50, "seed {seed}: {rate}");
     }
 }
 
 #[test]
 fn random_loss_does_not_end_startup_early() {
     for seed in 0..20 {
-        let rate = rate_after_startup(false, seed, 50_000);
+        let rate = rate_after_startup(seed, 50_000);
         assert!(rate >= 85, "seed {seed}: {rate}");
     }
 }
@@ -374,16 +372,13 @@ fn probe_up_paces_25_percent_faster() {
 }
 
 #[test]
-fn startup_pacing_gain_is_four_unless_draft_mode() {
-    for (by_the_draft, percent) in [(false, 400), (true, 277)] {
-        let mut flow = Flow::new(default_path());
-        flow.bbr.by_the_draft = by_the_draft;
-        flow.run(200 * MS);
-        assert_eq!(flow.bbr.state, State::Startup);
-        let rate = flow.bbr.pacing_rate(40 * MS);
-        let wanted = flow.bbr.bw * percent * 99 / 10_000;
-        assert!(rate.abs_diff(wanted) <= 1, "{rate}, {wanted}");
-    }
+fn startup_pacing_gain_is_four() {
+    let mut flow = Flow::new(default_path());
+    flow.run(200 * MS);
+    assert_eq!(flow.bbr.state, State::Startup);
+    let rate = flow.bbr.pacing_rate(40 * MS);
+    let wanted = flow.bbr.bw * 400 * 99 / 10_000;
+    assert!(rate.abs_diff(wanted) <= 1, "{rate}, {wanted}");
 }
 
 /// quinn #2798 compared a gain with a target in bytes, so the window of an application-limited flow
