@@ -45,13 +45,9 @@
 //!   latest delivery rate (`probe_bw`, `probe_rtt`, `min_rtt`).
 //! * With an RTT above 250 ms, ProbeRTT runs less often than every five seconds (`min_rtt`).
 //!
-//! `Congestion::Auto` also measures the path's jitter (`delay`) and random loss (`random_loss`).
-//! The BDP then includes the jitter, the bandwidth includes the packets lost at random, and the
-//! window outlasts a burst of loss. It paces single packets on a slow path that has lost some, and
-//! leaves more headroom while other flows fill the queue (`control`). It bounds the queue that it
-//! builds by itself (`queue_bound`), and ignores a queue that only its ACKs meet (`reverse_queue`).
-//! It backs off as Reno does while a queue drops many of its packets (`heavy_loss`). Its Startup
-//! grows toward the rate of its flights (`capacity`), and has no head start.
+//! `Congestion::Auto` adds the measurements of `path_model`, and has no head start. It also paces
+//! single packets on a slow path that has lost some, and leaves more headroom while other flows fill
+//! the queue (`control`).
 
 mod ack_loss;
 pub(super) mod arithmetic;
@@ -66,6 +62,7 @@ mod long_term;
 mod loss_round;
 mod max_bw;
 mod min_rtt;
+mod path_model;
 mod probe_bw;
 mod probe_rtt;
 mod queue_bound;
@@ -85,26 +82,20 @@ use super::{
     AckSample, Cause, Congested, Controller, LostPacket, RateSample, Sent, Setup, initial_window,
     minimum_window,
 };
-use crate::limits::BURST_SEGMENTS;
 use crate::time::Time;
 use crate::wire::Clock;
 
 use arithmetic::Random;
-use capacity::Capacity;
-use delay::{Delay, QueueDepth};
 use extra_acked::ExtraAcked;
 use full_pipe::FullPipe;
 use head_start::HeadStart;
-use heavy_loss::HeavyLoss;
 use long_term::LongTerm;
 use loss_round::{LossClass, LossContext, LossRound};
 use max_bw::MaxBwFilter;
 use min_rtt::MinRtt;
+use path_model::{Capacity, Estimates, PathModel, RandomLoss};
 use probe_bw::Cycle;
 use probe_rtt::ProbeRtt;
-use queue_bound::{Model, QueueBound};
-use random_loss::{RandomLoss, RoundEnd};
-use reverse_queue::ReverseQueue;
 use rounds::Rounds;
 use short_term::ShortTerm;
 use undo::Undo;
@@ -140,16 +131,9 @@ pub struct Bbr {
     initial_cwnd: u64,
     /// The loss rate that counts as random rather than as congestion, in thousandths.
     noise: u64,
-    /// Measures the path's random loss. It is `None` if only the fixed level in `noise` applies.
-    random_loss: Option<Box<RandomLoss>>,
-    /// Measures the path's jitter. It is `None` if all delay above the minimum RTT is a queue.
-    delay: Option<Box<Delay>>,
-    /// Limits the flow's own queue. It is `None` if only the window does that.
-    queue_bound: Option<Box<QueueBound>>,
-    /// Measures the delay of ACKs. It is `None` if all delay counts as that of the data.
-    reverse_queue: Option<Box<ReverseQueue>>,
-    /// Bytes that may be in flight in addition to `cwnd`, to outlast a burst of random loss.
-    burst_allowance: u64,
+    /// What `Congestion::Auto` also measures. Without it, only the fixed level in `noise` applies,
+    /// and all delay above the minimum RTT is a queue that the data has met.
+    path: Option<Box<PathModel>>,
     random: Random,
     state: State,
     rounds: Rounds,
@@ -158,12 +142,9 @@ pub struct Bbr {
     extra_acked: ExtraAcked,
     full_pipe: FullPipe,
     head_start: HeadStart,
-    /// Measures the flights of Startup. It is `None` if the window grows by a fixed factor.
-    capacity: Option<Box<Capacity>>,
     losses: LossRound,
     short_term: ShortTerm,
     long_term: LongTerm,
-    heavy_loss: HeavyLoss,
     cycle: Cycle,
     probe_rtt: ProbeRtt,
     undo: Undo,
@@ -171,7 +152,6 @@ pub struct Bbr {
     /// losses prove spurious.
     before_event: Option<Undo>,
     drain_start_round: u64,
-    queue_depth: QueueDepth,
     /// Whether the last round trip of loss counting ended in ProbeBW's Down phase. If so, the
     /// following round trip may still see the queue that the last bandwidth probe built.
     was_draining: bool,
@@ -296,11 +276,7 @@ impl Bbr {
             mtu,
             initial_cwnd: initial_window(setup.mtu),
             noise,
-            random_loss: None,
-            delay: None,
-            queue_bound: None,
-            reverse_queue: None,
-            burst_allowance: 0,
+            path: None,
             random: Random::new(setup.seed),
             state: State::Startup,
             rounds: Rounds::default(),
@@ -309,17 +285,14 @@ impl Bbr {
             extra_acked: ExtraAcked::default(),
             full_pipe: FullPipe::default(),
             head_start: HeadStart::new(setup),
-            capacity: None,
             losses: LossRound::default(),
             short_term: ShortTerm::new(),
             long_term: LongTerm::new(),
-            heavy_loss: HeavyLoss::default(),
             cycle: Cycle::new(),
             probe_rtt: ProbeRtt::default(),
             undo: Undo::default(),
             before_event: None,
             drain_start_round: 0,
-            queue_depth: QueueDepth::Short,
             was_draining: false,
             bw: 0,
             cwnd: initial_window(setup.mtu),
@@ -337,106 +310,89 @@ impl Bbr {
     /// and bounds its own queue.
     pub(crate) fn adaptive(setup: Setup) -> Self {
         Bbr {
-            random_loss: Some(Box::default()),
-            delay: Some(Box::default()),
-            queue_bound: Some(Box::default()),
-            reverse_queue: Some(Box::default()),
+            path: Some(Box::new(PathModel::new(setup))),
             head_start: HeadStart::OVER,
-            // A burst limit implies a buffer that is too small for a flight.
-            capacity: (setup.max_burst_segments >= BURST_SEGMENTS).then(Box::default),
             ..Bbr::new(setup)
         }
     }
 
     /// Sets the peer's timestamp for the next ACK.
     pub(crate) fn set_arrival(&mut self, arrival: Option<Clock>) {
-        if let Some(queue) = &mut self.reverse_queue {
-            queue.arrival = arrival;
+        if let Some(path) = &mut self.path {
+            path.set_arrival(arrival);
         }
     }
 
     /// Returns the time that ACKs spend in a queue.
     pub(crate) fn reverse_delay(&self) -> Duration {
-        self.reverse_queue
-            .as_ref()
-            .map_or(Duration::ZERO, |it| it.delay())
+        self.path().map_or(Duration::ZERO, PathModel::reverse_delay)
     }
 
     /// Records an ACK-only packet.
     pub(super) fn on_ack_packet(&mut self, missing: Option<u64>) {
-        if let Some(random_loss) = &mut self.random_loss {
-            random_loss.acks.on_packet(missing);
+        if let Some(path) = &mut self.path {
+            path.on_ack_packet(missing);
         }
     }
 
     /// Returns whether there is evidence of random loss in either direction.
     pub(super) fn is_path_lossy(&self) -> bool {
-        (self.random_loss.as_ref()).is_some_and(|it| it.is_lossy() || it.loses_acks())
+        self.path().is_some_and(PathModel::is_lossy)
+    }
+
+    fn path(&self) -> Option<&PathModel> {
+        self.path.as_deref()
+    }
+
+    fn random_loss(&self) -> Option<&RandomLoss> {
+        self.path().map(PathModel::random_loss)
+    }
+
+    fn capacity(&self) -> Option<&Capacity> {
+        self.path()?.capacity()
+    }
+
+    fn burst_allowance(&self) -> u64 {
+        self.path().map_or(0, PathModel::burst_allowance)
+    }
+
+    fn estimates(&self) -> Estimates {
+        Estimates {
+            state: self.state,
+            round_start: self.rounds.round_start,
+            min_rtt: self.min_rtt.min_rtt(),
+            max_bw: self.max_bw.max_bw(),
+            mtu: self.mtu,
+        }
     }
 
     /// Updates the model and the control parameters for an ACK (`UpdateOnACK`).
     fn update(&mut self, sample: &AckSample, rate: &RateSample) {
         let mut rs = Rs::new(sample, rate);
         rs.app_limited |= self.probe_rtt.held_back(rs.prior_delivered);
-        if let Some(random_loss) = &self.random_loss {
-            rs.rate = random_loss.gross_rate(&rs);
+        if let Some(path) = &mut self.path {
+            path.correct(&mut rs);
+            if let Some(min_rtt) = path.renewed_min_rtt(&rs, self.min_rtt.min_rtt()) {
+                self.min_rtt.set(rs.now, min_rtt);
+            }
         }
-        if let Some(queue) = &mut self.reverse_queue {
-            rs.rtt = rs.rtt.map(|it| queue.correct(rs.now, it, rs.lowest_rtt));
-            rs.srtt -= queue.delay().min(rs.srtt.saturating_sub(rs.lowest_rtt));
-        }
-        self.queue_depth = QueueDepth::of(rs.srtt, sample.min_rtt);
-        self.renew_min_rtt(&rs);
         self.update_model_and_state(&rs);
         self.bound_queue(&rs);
         self.update_control_parameters(&rs);
     }
 
-    /// Uses the connection's minimum RTT, which includes the handshake. Flows that start together
-    /// would otherwise take each other's first flights for the path's delay. A drain that comes
-    /// close to that minimum has done the work of ProbeRTT.
-    fn renew_min_rtt(&mut self, rs: &Rs) {
-        let (Some(bound), Some(rtt)) = (&self.queue_bound, rs.rtt) else {
-            return;
-        };
-        match self.min_rtt.min_rtt() {
-            None => self.min_rtt.set(rs.now, rs.lowest_rtt),
-            Some(min) if bound.has_room() && rtt - rtt / 5 <= rs.lowest_rtt => {
-                self.min_rtt.set(rs.now, min.min(rtt));
-            }
-            Some(_) => {}
-        }
-    }
-
     /// Updates the queue bound. Startup is exempt, because it would take the limit for a full pipe.
     fn bound_queue(&mut self, rs: &Rs) {
-        let (min_cwnd, reverse_delay) = (self.min_pipe_cwnd(), self.reverse_delay());
-        let min_rtt = self
-            .min_rtt
-            .min_rtt()
-            .filter(|_| self.full_pipe.full_bw_reached);
-        let (Some(bound), Some(delay), Some(min_rtt)) =
-            (&mut self.queue_bound, &self.delay, min_rtt)
-        else {
+        let (estimates, min_cwnd) = (self.estimates(), self.min_pipe_cwnd());
+        let (true, Some(path)) = (self.full_pipe.full_bw_reached, &mut self.path) else {
             return;
         };
-        if self.rounds.round_start {
-            bound.on_round();
-        }
-        let model = Model {
-            min_rtt,
-            base_rtt: delay.base_rtt(min_rtt),
-            reverse_delay,
-            max_bw: self.max_bw.max_bw(),
-            mtu: self.mtu,
-            min_cwnd,
-        };
-        if let Some(longer) = bound.on_ack(rs, model) {
+        if let Some(longer) = path.bound_queue(rs, estimates, min_cwnd) {
             self.min_rtt.set(rs.now, longer);
         }
     }
 
-    /// Updates the path model and the state machine (`UpdateModelAndState`).
+    /// Updates the model and the state machine (`UpdateModelAndState`).
     fn update_model_and_state(&mut self, rs: &Rs) {
         self.losses.on_ack(rs);
         self.short_term.on_ack(rs);
@@ -465,49 +421,24 @@ impl Bbr {
         if let Some(rate) = rs.rate {
             self.max_bw.update(rate, rs.app_limited);
         }
-        self.measure_path(rs);
+        let estimates = self.estimates();
+        if let Some(path) = &mut self.path {
+            path.measure(rs, estimates, self.full_pipe.is_growth(estimates.max_bw));
+        }
         if self.losses.loss_round_start {
             self.end_loss_round();
         }
-    }
-
-    /// Updates the estimates of jitter and random loss.
-    fn measure_path(&mut self, rs: &Rs) {
-        let (Some(delay), Some(random_loss)) = (&mut self.delay, &mut self.random_loss) else {
-            return;
-        };
-        delay.on_ack(rs, self.rounds.round_start);
-        random_loss.on_ack(rs, matches!(self.state, State::Startup | State::ProbeBwUp));
-        let (true, Some(min_rtt)) = (self.rounds.round_start, self.min_rtt.min_rtt()) else {
-            return;
-        };
-        let (is_startup, max_bw) = (self.state == State::Startup, self.max_bw.max_bw());
-        let has_grown = self.full_pipe.is_growth(max_bw);
-        let round = random_loss.end_round(RoundEnd {
-            now: rs.now,
-            buffer: delay.buffer(min_rtt, max_bw, self.mtu),
-            min_rtt,
-            mtu: self.mtu,
-            lowest_rtt: rs.lowest_rtt,
-            is_startup,
-            has_grown,
-        });
-        self.heavy_loss.on_round(round);
     }
 
     /// Returns the RTT without a queue, which is the minimum RTT plus the jitter. On a congested
     /// path, what looks like jitter may be a standing queue, and is left out.
     fn base_rtt(&self) -> Option<Duration> {
         let min_rtt = self.min_rtt.min_rtt()?;
-        // Without random loss, a bound on the data in flight shows that a queue has overflowed.
-        let has_overflowed = |loss: &RandomLoss| !loss.is_lossy() && self.long_term.is_bounded();
-        let random_loss = self.random_loss.as_deref();
-        let is_congested = random_loss.is_some_and(|it| it.is_congested() || has_overflowed(it));
-        let delay = self
-            .delay
-            .as_ref()
-            .filter(|_| self.state == State::Startup || !is_congested);
-        Some(delay.map_or(min_rtt, |delay| delay.base_rtt(min_rtt)))
+        let is_bounded = self.long_term.is_bounded();
+        let has_jitter =
+            |path: &&PathModel| self.state == State::Startup || !path.is_congested(is_bounded);
+        let path = self.path().filter(has_jitter);
+        Some(path.map_or(min_rtt, |path| path.base_rtt(min_rtt)))
     }
 
     /// Lowers the short-term bounds on rate and bytes in flight, unless the losses of the round
@@ -566,7 +497,7 @@ impl Bbr {
 
     /// Returns the inputs for classifying a round trip's losses as random or congestive.
     fn loss_context(&self, is_draining: bool) -> LossContext {
-        let random_loss = self.random_loss.as_deref();
+        let random_loss = self.random_loss();
         // Jitter can hide a competing flow's queue, so it excuses loss only on a lossy path.
         let allows_jitter =
             self.state == State::Startup || random_loss.is_some_and(RandomLoss::is_lossy);
@@ -589,7 +520,7 @@ impl Bbr {
     /// Returns the loss rate that does not count as congestion, in thousandths. It is the
     /// configured level or the measured random loss plus a margin, whichever is higher.
     fn noise(&self) -> u64 {
-        let measured = self.random_loss.as_ref().map_or(0, |it| it.per_mille());
+        let measured = self.random_loss().map_or(0, RandomLoss::per_mille);
         self.noise
             .max(measured + (measured / 2).min(NOISE_MARGIN_MAX))
     }
@@ -598,7 +529,7 @@ impl Bbr {
     /// plus the path's background loss, or up to twice the tolerated random loss (`noise`) if that
     /// is more.
     fn loss_thresh(&self) -> u64 {
-        let background = match self.random_loss {
+        let background = match self.path {
             // The measured random loss takes its place.
             Some(_) => 0,
             None => self.losses.background_per_mille().min(NOISE_MAX),
@@ -632,8 +563,8 @@ impl Controller for Bbr {
     fn on_ack(&mut self, sample: &AckSample) {
         self.delivered = sample.delivered;
         self.head_start.on_ack(sample);
-        if let (State::Startup, Some(capacity)) = (self.state, &mut self.capacity) {
-            capacity.on_ack(sample, self.cwnd, self.mtu);
+        if let (State::Startup, Some(path)) = (self.state, &mut self.path) {
+            path.measure_flight(sample, self.cwnd, self.mtu);
         }
         if let Some(rate) = &sample.rate {
             self.update(sample, rate);
@@ -647,8 +578,8 @@ impl Controller for Bbr {
         if sent.inflight == 0 && self.ran_out_of_data {
             self.handle_restart_from_idle(sent.now);
         }
-        if let (0, Some(capacity)) = (sent.inflight, &mut self.capacity) {
-            capacity.start_flight(sent.now, self.delivered);
+        if let (0, Some(path)) = (sent.inflight, &mut self.path) {
+            path.start_flight(sent.now, self.delivered);
         }
         self.ran_out_of_data = sent.app_limited;
     }
@@ -656,8 +587,8 @@ impl Controller for Bbr {
     fn on_lost(&mut self, lost: &LostPacket) {
         self.save_state_upon_loss();
         self.losses.on_lost(lost);
-        if let Some(random_loss) = &mut self.random_loss {
-            random_loss.on_lost(lost);
+        if let Some(path) = &mut self.path {
+            path.on_lost(lost);
         }
         self.handle_lost_probe(lost);
     }
@@ -673,9 +604,10 @@ impl Controller for Bbr {
             }
             Cause::Persistent => {
                 self.save_cwnd();
-                self.capacity = None;
                 self.timed_out = true;
-                self.burst_allowance = 0;
+                if let Some(path) = &mut self.path {
+                    path.on_persistent_congestion();
+                }
                 self.cwnd = minimum_window(u16::try_from(self.mtu).unwrap_or(u16::MAX));
             }
         }
@@ -691,9 +623,8 @@ impl Controller for Bbr {
     }
 
     fn cwnd(&self) -> u64 {
-        let cwnd = self.cwnd.saturating_add(self.burst_allowance);
-        let cwnd = cwnd.min(self.heavy_loss.limit(self.mtu));
-        (self.queue_bound.as_ref()).map_or(cwnd, |it| cwnd.min(it.limit()))
+        self.path()
+            .map_or(self.cwnd, |path| path.window(self.cwnd, self.mtu))
     }
 
     fn pacing_rate(&self, srtt: Duration) -> u64 {

@@ -1,7 +1,7 @@
 //! Derives the pacing rate, the send quantum and the window from the model (section 5.6).
 
 use super::arithmetic::{UNBOUNDED, bytes_in, percent, rate_of};
-use super::delay::QueueDepth;
+use super::path_model::PathModel;
 use super::probe_rtt::PROBE_RTT_CWND_GAIN;
 use super::{Bbr, Rs, State};
 use crate::congestion::DATA_CENTER_RTT;
@@ -68,7 +68,7 @@ impl Bbr {
         if self.pacing_rate.is_none() {
             self.pacing_rate = Some(self.initial_pacing_rate(rs.srtt));
         }
-        match (self.state, &self.capacity) {
+        match (self.state, self.capacity()) {
             (State::Startup, Some(capacity)) => {
                 let rate = percent(self.bw, STARTUP_PACING_GAIN).max(capacity.pacing_rate());
                 self.pacing_rate = Some(rate.max(self.initial_pacing_rate(rs.srtt)));
@@ -77,8 +77,9 @@ impl Bbr {
         }
         self.set_send_quantum(rs);
         self.set_cwnd(rs);
-        self.burst_allowance =
-            (self.random_loss.as_ref()).map_or(0, |it| it.burst_allowance(self.mtu));
+        if let Some(path) = &mut self.path {
+            path.update_burst_allowance(self.mtu);
+        }
     }
 
     /// Returns the pacing gain in percent, including the deviations from the draft.
@@ -87,7 +88,7 @@ impl Bbr {
     /// would not reduce the bytes in flight, which the window bounds. It would only delay each
     /// round's last packets by a quarter of an RTT.
     fn pacing_gain(&self) -> u64 {
-        let expects_more = (self.queue_bound.as_ref()).is_some_and(|it| it.expects_more_capacity());
+        let expects_more = self.path().is_some_and(PathModel::expects_more_capacity);
         match self.state {
             // The whole window may be sent in one RTT, without waiting for the next probe.
             state if expects_more && state.is_probe_bw() => state.cwnd_gain(),
@@ -96,7 +97,7 @@ impl Bbr {
                 State::ProbeBwDown.pacing_gain()
             }
             // The extended window no longer drains the queue, so the pacing rate must.
-            State::ProbeRtt if self.burst_allowance > 0 => PROBE_RTT_CWND_GAIN,
+            State::ProbeRtt if self.burst_allowance() > 0 => PROBE_RTT_CWND_GAIN,
             state => state.pacing_gain(),
         }
     }
@@ -151,7 +152,7 @@ impl Bbr {
     /// rate, but not what burst its buffers hold.
     fn paces_above_delivery(&self) -> bool {
         self.state == State::Startup
-            && self.capacity.is_some()
+            && self.capacity().is_some()
             && self.pacing_rate > Some(percent(self.bw, STARTUP_PACING_GAIN))
     }
 
@@ -159,8 +160,7 @@ impl Bbr {
     /// clumps, and the bursts that follow them would overflow it far below the path's rate.
     fn has_overflowed_short_queue(&self) -> bool {
         self.long_term.is_bounded()
-            && self.queue_depth != QueueDepth::Deep
-            && self.random_loss.is_some()
+            && self.path().is_some_and(|path| !path.has_deep_queue())
             && self.min_rtt.min_rtt() >= Some(DATA_CENTER_RTT)
     }
 
@@ -168,7 +168,7 @@ impl Bbr {
     /// flow sends them one by one, because a pair can overflow the queue of a slow link.
     fn quantum_datagrams_min(&self, rs: &Rs) -> u64 {
         let has_lost = self.is_path_lossy() || self.long_term.is_bounded();
-        match self.random_loss.is_some() && has_lost && !rs.is_idle {
+        match self.path.is_some() && has_lost && !rs.is_idle {
             true => 1,
             false => QUANTUM_DATAGRAMS_MIN,
         }
@@ -185,8 +185,8 @@ impl Bbr {
         } else if self.cwnd < max_inflight || rs.total < self.initial_cwnd {
             self.cwnd = self.cwnd.saturating_add(rs.newly_acked);
         }
-        if let (State::Startup, Some(capacity)) = (self.state, &mut self.capacity) {
-            let grown = capacity.grow(before, rs, self.rounds.round_start);
+        if let (State::Startup, Some(path)) = (self.state, &mut self.path) {
+            let grown = path.grow(before, rs, self.rounds.round_start);
             self.cwnd = self.cwnd.max(grown);
         }
         self.cwnd = self.cwnd.max(self.min_pipe_cwnd());
@@ -243,16 +243,10 @@ impl Bbr {
     /// Returns whether a short queue has overflowed before and is filling again, as it does beside
     /// a loss-based flow. The link is then busy without an allowance for ACK aggregation.
     fn shares_full_queue(&self) -> bool {
-        self.has_lasting_queue()
-            && self.queue_depth == QueueDepth::Short
-            && self.long_term.is_bounded()
-            && !self.is_path_lossy()
-    }
-
-    /// Returns whether the mean RTT of the last round trip shows a queue, beyond the jitter.
-    fn has_lasting_queue(&self) -> bool {
-        let measured = self.delay.as_ref().zip(self.min_rtt.min_rtt());
-        measured.is_some_and(|(delay, min_rtt)| delay.has_queue(min_rtt))
+        let (Some(path), Some(min_rtt)) = (self.path(), self.min_rtt.min_rtt()) else {
+            return false;
+        };
+        path.has_short_queue(min_rtt) && self.long_term.is_bounded() && !path.is_lossy()
     }
 
     /// Returns the bytes in flight that fill the path without a queue: the BDP plus the ACK

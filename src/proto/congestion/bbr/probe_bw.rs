@@ -335,7 +335,9 @@ impl Bbr {
     /// even though it is 2% or more of a window of up to fifty packets.
     pub(super) fn is_inflight_too_high(&self, lost: u64, tx_in_flight: u64) -> bool {
         lost > part(tx_in_flight, self.loss_thresh(), 1_000).max(self.mtu)
-            && !(self.random_loss.as_ref()).is_some_and(|it| it.explains(lost, tx_in_flight))
+            && !self
+                .random_loss()
+                .is_some_and(|it| it.explains(lost, tx_in_flight))
     }
 
     /// Ends the bandwidth probe if this lost packet takes its loss rate above the threshold. This

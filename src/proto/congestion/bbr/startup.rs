@@ -1,7 +1,7 @@
 //! Startup doubles the rate in each round trip until the pipe is full or loss is too high. Drain
 //! then removes the resulting queue (sections 5.3.1 and 5.3.2).
 
-use super::capacity::GROWTH;
+use super::path_model::{Capacity, GROWTH};
 use super::undo::Interrupted;
 use super::{Bbr, Rs, State};
 use crate::congestion::DATA_CENTER_RTT;
@@ -26,7 +26,7 @@ impl Bbr {
     pub(in crate::congestion) fn awaits_first_flight(&self) -> bool {
         self.state == State::Startup
             && self.cwnd <= UNPACED_WINDOWS * self.initial_cwnd
-            && (self.capacity.as_ref()).is_some_and(|it| it.awaits_first_flight())
+            && self.capacity().is_some_and(Capacity::awaits_first_flight)
     }
 
     /// Updates the full pipe detector once per round trip, unless the rate sample was
@@ -43,7 +43,7 @@ impl Bbr {
     /// ends it. In a data center, that would prolong incast.
     fn is_tolerant_startup(&self) -> bool {
         self.state == State::Startup
-            && self.random_loss.is_some()
+            && self.path.is_some()
             && self.min_rtt.min_rtt() >= Some(DATA_CENTER_RTT)
     }
 
@@ -90,7 +90,7 @@ impl Bbr {
         let is_high = self.losses.loss_round_start
             && self.is_inflight_too_high(rs.lost, rs.tx_in_flight)
             && !self.is_startup_loss_random(rs);
-        let is_overrun = self.capacity.as_ref().is_some_and(|it| it.is_overrun());
+        let is_overrun = self.capacity().is_some_and(Capacity::is_overrun);
         if self.losses.ranges() < STARTUP_FULL_LOSS_CNT || !(is_high || is_overrun) {
             return;
         }
@@ -110,7 +110,8 @@ impl Bbr {
     /// too. With 5% loss, it then leaves Startup at a third or a tenth of the path's bandwidth.
     fn is_startup_loss_random(&self, rs: &Rs) -> bool {
         let is_usual = self.is_tolerant_startup()
-            && (self.random_loss.as_ref())
+            && self
+                .random_loss()
                 .is_some_and(|it| it.explains_in_startup(rs.lost, rs.tx_in_flight, self.mtu));
         let context = self.loss_context(false);
         self.losses.could_be_random(rs, &context, is_usual)

@@ -305,7 +305,6 @@ fn flow_leaves_headroom_while_a_short_queue_refills() {
             });
         }
         assert_eq!(flow.bbr.state, State::ProbeBwCruise);
-        flow.bbr.queue_depth = QueueDepth::Short;
         flow.bbr.inflight_with_headroom() * 100 / flow.path.bdp()
     };
     let (shared, alone) = (inflight_after(10 * MS), inflight_after(Duration::ZERO));

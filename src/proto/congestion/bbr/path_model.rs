@@ -1,0 +1,237 @@
+//! What `Congestion::Auto` measures about a path, beyond BBR's bandwidth and minimum RTT.
+//!
+//! It measures the path's jitter (`delay`) and random loss (`random_loss`). The BDP then includes
+//! the jitter, the bandwidth includes the packets lost at random, and the window outlasts a burst of
+//! loss. The flow bounds the queue that it builds by itself (`queue_bound`), and ignores a queue
+//! that only its ACKs meet (`reverse_queue`). It backs off as Reno does while a queue drops many of
+//! its packets (`heavy_loss`). Its Startup grows toward the rate of its flights (`capacity`).
+//!
+//! Invariant: the model only measures and advises. It takes BBR's estimates as arguments, and
+//! changes none of them.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Rs, State};
+use crate::congestion::{AckSample, LostPacket, Setup};
+use crate::limits::BURST_SEGMENTS;
+use crate::time::Time;
+use crate::wire::Clock;
+
+pub(super) use super::capacity::{Capacity, GROWTH};
+use super::delay::{Delay, QueueDepth};
+use super::heavy_loss::HeavyLoss;
+use super::queue_bound::{Model, QueueBound};
+pub(super) use super::random_loss::RandomLoss;
+use super::random_loss::RoundEnd;
+use super::reverse_queue::ReverseQueue;
+
+/// The measurements of one path, and the limits on the window that follow from them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct PathModel {
+    random_loss: RandomLoss,
+    delay: Delay,
+    queue_depth: QueueDepth,
+    queue_bound: QueueBound,
+    reverse_queue: ReverseQueue,
+    /// Measures the flights of Startup. It is `None` if the window grows by a fixed factor.
+    capacity: Option<Capacity>,
+    heavy_loss: HeavyLoss,
+    /// Bytes that may be in flight in addition to the window, to outlast a burst of random loss.
+    burst_allowance: u64,
+}
+
+/// BBR's estimates at the current ACK.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Estimates {
+    pub(super) state: State,
+    pub(super) round_start: bool,
+    pub(super) min_rtt: Option<Duration>,
+    pub(super) max_bw: u64,
+    pub(super) mtu: u64,
+}
+
+impl PathModel {
+    pub(super) fn new(setup: Setup) -> Self {
+        PathModel {
+            random_loss: RandomLoss::default(),
+            delay: Delay::default(),
+            queue_depth: QueueDepth::Short,
+            queue_bound: QueueBound::default(),
+            reverse_queue: ReverseQueue::default(),
+            // A burst limit implies a buffer that is too small for a flight.
+            capacity: (setup.max_burst_segments >= BURST_SEGMENTS).then(Capacity::default),
+            heavy_loss: HeavyLoss::default(),
+            burst_allowance: 0,
+        }
+    }
+
+    /// Sets the peer's timestamp for the next ACK.
+    pub(super) fn set_arrival(&mut self, arrival: Option<Clock>) {
+        self.reverse_queue.arrival = arrival;
+    }
+
+    /// Records an ACK-only packet, and how many such packets are missing just before it.
+    pub(super) fn on_ack_packet(&mut self, missing: Option<u64>) {
+        self.random_loss.acks.on_packet(missing);
+    }
+
+    pub(super) fn on_lost(&mut self, lost: &LostPacket) {
+        self.random_loss.on_lost(lost);
+    }
+
+    /// Forgets the capacity and the burst allowance, so that the window starts from its minimum.
+    pub(super) fn on_persistent_congestion(&mut self) {
+        self.capacity = None;
+        self.burst_allowance = 0;
+    }
+
+    /// Records a packet that was sent with nothing else in flight.
+    pub(super) fn start_flight(&mut self, now: Time, delivered: u64) {
+        if let Some(capacity) = &mut self.capacity {
+            capacity.start_flight(now, delivered);
+        }
+    }
+
+    /// Measures the current flight up to an ACK of Startup.
+    pub(super) fn measure_flight(&mut self, ack: &AckSample, cwnd: u64, mtu: u64) {
+        if let Some(capacity) = &mut self.capacity {
+            capacity.on_ack(ack, cwnd, mtu);
+        }
+    }
+
+    /// Adds the random loss to a sample's rate, and removes the delay of the ACK from its RTTs.
+    pub(super) fn correct(&mut self, rs: &mut Rs) {
+        rs.rate = self.random_loss.gross_rate(rs);
+        let queue = &mut self.reverse_queue;
+        rs.rtt = rs.rtt.map(|it| queue.correct(rs.now, it, rs.lowest_rtt));
+        rs.srtt -= queue.delay().min(rs.srtt.saturating_sub(rs.lowest_rtt));
+        self.queue_depth = QueueDepth::of(rs.srtt, rs.lowest_rtt);
+    }
+
+    /// Returns the value with which this ACK renews BBR's `min_rtt`, if any.
+    ///
+    /// The first value is the connection's minimum RTT, which includes the handshake. Flows that
+    /// start together would otherwise take each other's first flights for the path's delay. A drain
+    /// that comes close to that minimum has done the work of ProbeRTT.
+    pub(super) fn renewed_min_rtt(&self, rs: &Rs, min_rtt: Option<Duration>) -> Option<Duration> {
+        let rtt = rs.rtt?;
+        let Some(min_rtt) = min_rtt else {
+            return Some(rs.lowest_rtt);
+        };
+        let is_drained = self.queue_bound.has_room() && rtt - rtt / 5 <= rs.lowest_rtt;
+        is_drained.then(|| min_rtt.min(rtt))
+    }
+
+    /// Updates the estimates of jitter and random loss. `has_grown` says whether the delivery rate
+    /// has grown by 25%.
+    pub(super) fn measure(&mut self, rs: &Rs, bbr: Estimates, has_grown: bool) {
+        self.delay.on_ack(rs, bbr.round_start);
+        let is_probing = matches!(bbr.state, State::Startup | State::ProbeBwUp);
+        self.random_loss.on_ack(rs, is_probing);
+        let (true, Some(min_rtt)) = (bbr.round_start, bbr.min_rtt) else {
+            return;
+        };
+        let round = self.random_loss.end_round(RoundEnd {
+            now: rs.now,
+            buffer: self.delay.buffer(min_rtt, bbr.max_bw, bbr.mtu),
+            min_rtt,
+            mtu: bbr.mtu,
+            lowest_rtt: rs.lowest_rtt,
+            is_startup: bbr.state == State::Startup,
+            has_grown,
+        });
+        self.heavy_loss.on_round(round);
+    }
+
+    /// Updates the queue bound, which stays at or above `min_cwnd`. Returns the new minimum RTT if
+    /// the route has proved to be longer.
+    pub(super) fn bound_queue(
+        &mut self,
+        rs: &Rs,
+        bbr: Estimates,
+        min_cwnd: u64,
+    ) -> Option<Duration> {
+        let min_rtt = bbr.min_rtt?;
+        if bbr.round_start {
+            self.queue_bound.on_round();
+        }
+        let model = Model {
+            min_rtt,
+            base_rtt: self.delay.base_rtt(min_rtt),
+            reverse_delay: self.reverse_delay(),
+            max_bw: bbr.max_bw,
+            mtu: bbr.mtu,
+            min_cwnd,
+        };
+        self.queue_bound.on_ack(rs, model)
+    }
+
+    /// Returns the window to which the capacity lets an ACK of Startup raise `cwnd`, or 0 if flights
+    /// are not measured.
+    pub(super) fn grow(&mut self, cwnd: u64, rs: &Rs, round_start: bool) -> u64 {
+        (self.capacity.as_mut()).map_or(0, |it| it.grow(cwnd, rs, round_start))
+    }
+
+    pub(super) fn update_burst_allowance(&mut self, mtu: u64) {
+        self.burst_allowance = self.random_loss.burst_allowance(mtu);
+    }
+
+    /// Returns the bytes that may be in flight in addition to BBR's window.
+    pub(super) fn burst_allowance(&self) -> u64 {
+        self.burst_allowance
+    }
+
+    /// Returns BBR's window `cwnd` plus the burst allowance, within the limits that heavy loss and
+    /// the flow's own queue have set.
+    pub(super) fn window(&self, cwnd: u64, mtu: u64) -> u64 {
+        cwnd.saturating_add(self.burst_allowance)
+            .min(self.heavy_loss.limit(mtu))
+            .min(self.queue_bound.limit())
+    }
+
+    /// Returns the RTT without a queue, which is `min_rtt` plus the jitter.
+    pub(super) fn base_rtt(&self, min_rtt: Duration) -> Duration {
+        self.delay.base_rtt(min_rtt)
+    }
+
+    /// Returns the time that ACKs spend in a queue.
+    pub(super) fn reverse_delay(&self) -> Duration {
+        self.reverse_queue.delay()
+    }
+
+    /// Returns whether there is evidence of random loss in either direction.
+    pub(super) fn is_lossy(&self) -> bool {
+        self.random_loss.is_lossy() || self.random_loss.loses_acks()
+    }
+
+    /// Returns whether the path loses packets to congestion. Without random loss, a long-term bound
+    /// on the bytes in flight (`is_bounded`) shows that a queue has overflowed.
+    pub(super) fn is_congested(&self, is_bounded: bool) -> bool {
+        self.random_loss.is_congested() || !self.random_loss.is_lossy() && is_bounded
+    }
+
+    pub(super) fn has_deep_queue(&self) -> bool {
+        self.queue_depth == QueueDepth::Deep
+    }
+
+    /// Returns whether the mean RTT of the last round trip shows a short queue, beyond the jitter.
+    pub(super) fn has_short_queue(&self, min_rtt: Duration) -> bool {
+        self.delay.has_queue(min_rtt) && self.queue_depth == QueueDepth::Short
+    }
+
+    /// Returns whether the capacity has probably risen again after a fall.
+    pub(super) fn expects_more_capacity(&self) -> bool {
+        self.queue_bound.expects_more_capacity()
+    }
+
+    pub(super) fn random_loss(&self) -> &RandomLoss {
+        &self.random_loss
+    }
+
+    /// Returns what the flights of Startup have shown, or `None` if they are not measured.
+    pub(super) fn capacity(&self) -> Option<&Capacity> {
+        self.capacity.as_ref()
+    }
+}
