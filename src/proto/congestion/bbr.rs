@@ -49,15 +49,11 @@
 //! single packets on a slow path that has lost some, and leaves more headroom while other flows fill
 //! the queue (`control`).
 
-mod ack_loss;
 pub(super) mod arithmetic;
-mod capacity;
 mod control;
-mod delay;
 mod extra_acked;
 mod full_pipe;
 mod head_start;
-mod heavy_loss;
 mod long_term;
 mod loss_round;
 mod max_bw;
@@ -65,13 +61,9 @@ mod min_rtt;
 mod path_model;
 mod probe_bw;
 mod probe_rtt;
-mod queue_bound;
-mod random_loss;
-mod reverse_queue;
 mod rounds;
 mod short_term;
 mod startup;
-mod tally;
 mod undo;
 
 use std::time::Duration;

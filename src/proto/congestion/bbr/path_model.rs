@@ -9,6 +9,15 @@
 //! Invariant: the model only measures and advises. It takes BBR's estimates as arguments, and
 //! changes none of them.
 
+mod ack_loss;
+mod capacity;
+mod delay;
+mod heavy_loss;
+mod queue_bound;
+mod random_loss;
+mod reverse_queue;
+mod tally;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -19,13 +28,13 @@ use crate::limits::BURST_SEGMENTS;
 use crate::time::Time;
 use crate::wire::Clock;
 
-pub(super) use super::capacity::{Capacity, GROWTH};
-use super::delay::{Delay, QueueDepth};
-use super::heavy_loss::HeavyLoss;
-use super::queue_bound::{Model, QueueBound};
-pub(super) use super::random_loss::RandomLoss;
-use super::random_loss::RoundEnd;
-use super::reverse_queue::ReverseQueue;
+pub(super) use capacity::{Capacity, GROWTH};
+use delay::{Delay, QueueDepth};
+use heavy_loss::HeavyLoss;
+use queue_bound::{Model, QueueBound};
+pub(super) use random_loss::RandomLoss;
+use random_loss::RoundEnd;
+use reverse_queue::ReverseQueue;
 
 /// The measurements of one path, and the limits on the window that follow from them.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -2,7 +2,6 @@ mod capacity;
 mod draft;
 mod head_start;
 mod limits;
-mod queue_bound;
 mod regressions;
 mod simulator;
 

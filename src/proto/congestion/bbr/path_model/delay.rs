@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Rs;
-use super::arithmetic::bytes_in;
-use super::probe_bw::is_queued;
 use crate::congestion::HOST_DELAY;
+use crate::congestion::bbr::Rs;
+use crate::congestion::bbr::arithmetic::bytes_in;
+use crate::congestion::bbr::probe_bw::is_queued;
 use crate::time::Time;
 
 /// A mean covers whole round trips, and at least this many RTT samples.

@@ -17,13 +17,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Rs;
 use super::ack_loss::AckLoss;
-use super::arithmetic::{float, whole};
 use super::delay::Buffer;
 use super::heavy_loss::Round;
-use super::probe_bw::is_queued;
 use super::tally::{MEMORY_PACKETS, Tally};
+use crate::congestion::bbr::Rs;
+use crate::congestion::bbr::arithmetic::{float, whole};
+use crate::congestion::bbr::probe_bw::is_queued;
 use crate::congestion::{DATA_CENTER_RTT, LostPacket};
 use crate::time::Time;
 use crate::wire::PacketNumber;
@@ -70,7 +70,7 @@ pub(super) struct RoundEnd {
 
 /// The estimate of random loss, and the loss history on which it rests.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct RandomLoss {
+pub(in crate::congestion::bbr) struct RandomLoss {
     pub(super) acks: AckLoss,
     round: Tally,
     previous: Tally,
@@ -218,13 +218,13 @@ impl RandomLoss {
 
     /// Returns the estimated rate of random loss in thousandths, or 0 without evidence that any
     /// loss is random.
-    pub(super) fn per_mille(&self) -> u64 {
+    pub(in crate::congestion::bbr) fn per_mille(&self) -> u64 {
         whole(self.rate * 1_000.0)
     }
 
     /// Returns whether random loss is so frequent that BBR's fixed thresholds
     /// would mistake it for congestion.
-    pub(super) fn is_lossy(&self) -> bool {
+    pub(in crate::congestion::bbr) fn is_lossy(&self) -> bool {
         self.rate >= LOSSY
     }
 
@@ -240,24 +240,29 @@ impl RandomLoss {
 
     /// Returns whether the path loses packets at random, and its queue was too short to overflow
     /// in the last round trip.
-    pub(super) fn cannot_overflow(&self) -> bool {
+    pub(in crate::congestion::bbr) fn cannot_overflow(&self) -> bool {
         self.was_low && self.is_lossy()
     }
 
     /// Returns whether random loss explains the losses of the last few round trips.
-    pub(super) fn explains_recent(&self) -> bool {
+    pub(in crate::congestion::bbr) fn explains_recent(&self) -> bool {
         let recent = self.recent.blend(1.0, self.round);
         (self.is_lossy() || self.was_low) && recent.is_within(TOLERANCE * self.rate)
     }
 
     /// Returns whether random loss explains that `lost` of the latest `all` bytes were lost.
-    pub(super) fn explains(&self, lost: u64, all: u64) -> bool {
+    pub(in crate::congestion::bbr) fn explains(&self, lost: u64, all: u64) -> bool {
         self.is_lossy() && self.latest(lost, all).is_within(TOLERANCE * self.rate)
     }
 
     /// Returns whether losing `lost` of the latest `all` bytes is in line with the earlier round
     /// trips of Startup.
-    pub(super) fn explains_in_startup(&self, lost: u64, all: u64, mtu: u64) -> bool {
+    pub(in crate::congestion::bbr) fn explains_in_startup(
+        &self,
+        lost: u64,
+        all: u64,
+        mtu: u64,
+    ) -> bool {
         let latest = self.latest(lost, all);
         let rate = self.slow.rate_at_most(latest.burst().max(float(mtu)));
         let rate = rate.max(self.acks.evidence());

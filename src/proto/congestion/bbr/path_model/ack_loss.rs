@@ -8,8 +8,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::arithmetic::float;
 use super::tally::{MEMORY_PACKETS, Tally};
+use crate::congestion::bbr::arithmetic::float;
 
 /// A longer gap is an outage or an overflowing socket buffer, and counts as this many ACKs.
 const GAP_MAX: u64 = 32;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::{Model, QueueBound};
 use crate::congestion::bbr::Rs;
-use crate::congestion::bbr::queue_bound::{Model, QueueBound};
 use crate::time::Time;
 
 const MIN_RTT: Duration = Duration::from_millis(30);

@@ -6,8 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::arithmetic::{UNBOUNDED, percent};
-use super::short_term::BETA;
+use crate::congestion::bbr::arithmetic::{UNBOUNDED, percent};
+use crate::congestion::bbr::short_term::BETA;
 
 /// The limit begins at this rate of loss, and ends at half of it.
 const HEAVY: f64 = 0.15;

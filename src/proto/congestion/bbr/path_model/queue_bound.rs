@@ -20,10 +20,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Rs;
-use super::arithmetic::{UNBOUNDED, float, percent, whole};
-use super::probe_bw::is_queued;
-use super::short_term::BETA;
+use crate::congestion::bbr::Rs;
+use crate::congestion::bbr::arithmetic::{UNBOUNDED, float, percent, whole};
+use crate::congestion::bbr::probe_bw::is_queued;
+use crate::congestion::bbr::short_term::BETA;
 use crate::time::Time;
 
 /// The queuing delay that is tolerated on any path. Less would leave a radio link idle.
@@ -223,3 +223,6 @@ impl Phase {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Rs;
-use super::arithmetic::{bytes_in, percent, rate_of};
 use crate::congestion::AckSample;
+use crate::congestion::bbr::Rs;
+use crate::congestion::bbr::arithmetic::{bytes_in, percent, rate_of};
 use crate::time::Time;
 
-pub(super) const GROWTH: u64 = 8;
+pub(in crate::congestion::bbr) const GROWTH: u64 = 8;
 /// A shorter flight says more about the jitter than about the rate. This is half an initial window.
 const FLIGHT_BYTES_MIN: u64 = 8_000;
 /// The error of the clock and of the minimum RTT, which is added to the time of each flight.
@@ -40,7 +40,7 @@ const OVERRUN_DELIVERED_MIN: u64 = 250_000;
 
 /// Measures flights, and derives the window and the pacing rate from them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Capacity {
+pub(in crate::congestion::bbr) struct Capacity {
     flight: Option<FlightStart>,
     estimate: Option<Estimate>,
     /// The window to which the ACKs of this round trip may raise it.
@@ -120,7 +120,7 @@ impl Capacity {
     }
 
     /// Returns the pacing rate that the capacity allows, or 0 if it is unknown.
-    pub(super) fn pacing_rate(&self) -> u64 {
+    pub(in crate::congestion::bbr) fn pacing_rate(&self) -> u64 {
         let estimate = self.estimate.filter(|_| !self.has_heavy_loss());
         estimate.map_or(0, |it| match it.has_met_bottleneck {
             true => percent(it.rate, BOTTLENECK_GAIN),
@@ -129,7 +129,7 @@ impl Capacity {
     }
 
     /// Returns whether Startup has lost a third of its packets, as it does behind a policer.
-    pub(super) fn is_overrun(&self) -> bool {
+    pub(in crate::congestion::bbr) fn is_overrun(&self) -> bool {
         self.lost > percent(self.delivered.max(OVERRUN_DELIVERED_MIN), OVERRUN_LOSS)
     }
 
@@ -139,7 +139,7 @@ impl Capacity {
 
     /// Returns whether the first flight is still to be measured. It must not be paced, or it would
     /// show only the pacing rate.
-    pub(super) fn awaits_first_flight(&self) -> bool {
+    pub(in crate::congestion::bbr) fn awaits_first_flight(&self) -> bool {
         self.estimate.is_none() && !self.has_heavy_loss()
     }
 }
