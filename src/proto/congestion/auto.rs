@@ -4,7 +4,7 @@
 //! granularity are as large as the RTT itself, so a window-based controller works better than BBR's
 //! model.
 //!
-//! `recovery/auto_choice.rs` revises the choice later.
+//! `recovery/control/auto_choice.rs` revises the choice later.
 
 use serde::{Deserialize, Serialize};
 

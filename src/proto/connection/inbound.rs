@@ -411,7 +411,7 @@ impl Connection {
         self.mtu
             .on_lost(std::mem::take(&mut self.outcome.lost_large));
         self.mtu
-            .on_lost_above_floor(self.recovery.take_lost_above_floor());
+            .on_lost_above_floor(std::mem::take(&mut self.outcome.lost_above_floor));
     }
 
     /// Applies the cumulative fields of an ACK block: offset, window and unread count.

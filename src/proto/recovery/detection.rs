@@ -5,10 +5,9 @@ use std::time::Duration;
 use super::Recovery;
 use super::loss::{self, LossStatus};
 use super::period::RecoveryPeriod;
-use super::sent_packets::{Oldest, Resolved};
-use super::types::Contents;
-use super::types::Outcome;
-use crate::congestion::{Cause, Congested, Congestion, Controller, DATA_CENTER_RTT, LostPacket};
+use super::sent_packets::Oldest;
+use super::types::{Contents, Outcome};
+use crate::congestion::{Cause, Congested, Congestion, DATA_CENTER_RTT};
 use crate::limits::{DATAGRAM_FLOOR, DATAGRAM_MIN};
 use crate::time::{Deadline, Time, Timer};
 use crate::trace::Event;
@@ -93,16 +92,13 @@ impl Recovery {
         };
         self.commit_batch();
         if deadline.why == Timer::Loss {
-            self.detect_losses(now, self.bytes_in_flight, out);
-            self.probe_timer.on_lost_by_age(now);
-        } else if self.probe_timer.is_small_probe_next() {
-            self.probe_timer.on_small_probe(now);
-        } else {
-            self.probe_timer.on_fired(now);
-            if self.may_be_in_burst(self.probe_timer.count()) {
-                self.probe_timer.divide();
+            self.detect_losses(now, self.in_flight.bytes(), out);
+            self.timing.on_lost_by_age(now);
+        } else if self.timing.on_probe_deadline(now) {
+            if self.may_be_in_burst(self.pto_count()) {
+                self.timing.divide_timeout();
             }
-            let probes = self.sent.in_flight().min(PROBES_MAX);
+            let probes = self.in_flight.packets().min(PROBES_MAX);
             out.probes = u8::try_from(probes).unwrap_or(u8::MAX);
         }
         self.after_event(now);
@@ -112,22 +108,22 @@ impl Recovery {
     /// probe timeout in a row. Without evidence of such loss, the first timeouts are left to show
     /// congestion, and so are all timeouts behind a long queue.
     fn may_be_in_burst(&self, count: u32) -> bool {
-        let is_far = self.rtt.min_rtt().is_none_or(|it| it >= DATA_CENTER_RTT);
-        let is_auto = matches!(self.choice, Congestion::Auto) && is_far;
-        let is_stalled = count >= STALLED_TIMEOUTS && self.rtt.srtt() < Some(CROWDED_RTT);
-        let is_likely = self.controller.is_path_lossy() || is_auto && is_stalled;
-        is_likely && self.is_window_full()
+        let is_far = self.rtt().min_rtt().is_none_or(|it| it >= DATA_CENTER_RTT);
+        let is_auto = matches!(self.control.choice(), Congestion::Auto) && is_far;
+        let is_stalled = count >= STALLED_TIMEOUTS && self.rtt().srtt() < Some(CROWDED_RTT);
+        let is_likely = self.control.controller().is_path_lossy() || is_auto && is_stalled;
+        is_likely && self.control.is_window_full(self.in_flight.bytes())
     }
 
     /// Returns whether the next `on_timeout` calls for a PROBE, between two probe timeouts.
     pub(crate) fn is_small_probe_next(&self) -> bool {
-        self.probe_timer.is_small_probe_next()
+        self.timing.probe_timer().is_small_probe_next()
     }
 
     /// Records an ACK-only packet, and how many such packets are missing just before it. `None`
     /// means that it arrived late.
     pub(crate) fn on_ack_packet(&mut self, missing: Option<u64>) {
-        self.controller.on_ack_packet(missing);
+        self.control.on_ack_packet(missing);
     }
 
     /// Returns when `on_timeout` must be called, or `None` exactly when no ack-eliciting packet is
@@ -139,39 +135,18 @@ impl Recovery {
     }
 
     fn flight_deadline(&self) -> Option<Deadline> {
-        let oldest = self.sent.oldest_in_flight()?;
-        let age = || self.reordering.threshold(&self.rtt).age;
-        Some(
-            match loss::lost_at(oldest, self.overtaken_by(oldest), age) {
-                Some(at) => Deadline {
-                    at,
-                    why: Timer::Loss,
-                },
-                None => Deadline {
-                    at: self.after_wait(self.probe_timer.deadline(
-                        &self.rtt,
-                        self.ack_delay_limit(),
-                        oldest.sent_at,
-                    )),
-                    why: Timer::Probe,
-                },
-            },
-        )
-    }
-
-    /// Returns and resets the count of lost packets that were larger than `DATAGRAM_FLOOR` and at
-    /// most `DATAGRAM_MIN` bytes. Their loss may indicate an unusually small path MTU.
-    pub(crate) fn take_lost_above_floor(&mut self) -> u8 {
-        std::mem::take(&mut self.lost_above_floor)
-    }
-
-    /// Returns how many packets the largest acknowledged one is ahead of `packet`, not counting
-    /// skipped numbers.
-    fn overtaken_by(&self, packet: Oldest) -> u64 {
-        let later = self.largest_acked.filter(|it| *it > packet.number);
-        later.map_or(0, |largest| {
-            let skipped = self.skips.between(packet.number, largest);
-            largest.since(packet.number) - skipped
+        let oldest = self.in_flight.oldest()?;
+        let age = || self.control.reordering().threshold(self.rtt()).age;
+        if let Some(at) = loss::lost_at(oldest, self.in_flight.overtaken_by(oldest), age) {
+            return Some(Deadline {
+                at,
+                why: Timer::Loss,
+            });
+        }
+        let at = self.timing.probe_deadline(oldest.sent_at);
+        Some(Deadline {
+            at: self.sharing.after_wait(at, self.pto_count()),
+            why: Timer::Probe,
         })
     }
 
@@ -187,18 +162,18 @@ impl Recovery {
     }
 
     fn check_flight(&mut self, now: Time, flight: u64, out: &mut Outcome) -> NewlyLost {
-        let inflight = self.bytes_in_flight;
-        let threshold = self.reordering.threshold(&self.rtt);
+        let inflight = self.in_flight.bytes();
+        let threshold = self.control.reordering().threshold(self.rtt());
         let mut newly = NewlyLost::default();
         let (mut tally, mut persistent) = (LossTally::default(), false);
-        let mut is_outage = std::mem::take(&mut self.loss_rate.has_outage_gap);
-        while let Some(packet) = self.sent.oldest_in_flight() {
-            let overtaken_by = self.overtaken_by(packet);
+        let (mut is_outage, mut has_gap) = (self.losses.has_outage_gap(), false);
+        while let Some(packet) = self.in_flight.oldest() {
+            let overtaken_by = self.in_flight.overtaken_by(packet);
             if loss::check(now, packet, overtaken_by, threshold) != LossStatus::Lost {
-                self.loss_rate.has_outage_gap = is_outage && overtaken_by > 0;
+                has_gap = overtaken_by > 0;
                 break;
             }
-            let Some(lost) = self.sent.lose_oldest(now) else {
+            let Some(lost) = self.in_flight.lose_oldest(now) else {
                 break;
             };
             self.log.record(now, || Event::Lost {
@@ -208,44 +183,49 @@ impl Recovery {
             if lost.contents.marked {
                 self.ecn.on_marked_lost(packet.number, self.next_number());
             }
-            let is_current_path = packet.number >= self.path_from;
+            let is_current_path = self.in_flight.is_on_current_path(packet.number);
             is_outage |= now - packet.sent_at > OUTAGE_MIN.max(self.pto() * OUTAGE_TIMEOUTS);
             if is_current_path && !lost.contents.is_probe() {
-                self.update_loss_rate(&lost.contents, is_outage);
+                self.losses
+                    .on_lost(&lost.contents, self.timing.rtt(), is_outage);
+                self.control.on_lost(now, packet.number, &lost);
+                newly.bytes += u64::from(lost.size);
                 let size = usize::from(lost.size);
                 if size > DATAGRAM_MIN {
                     out.lost_large += 1;
                 } else if size > DATAGRAM_FLOOR {
-                    self.lost_above_floor = self.lost_above_floor.saturating_add(1);
+                    out.lost_above_floor = out.lost_above_floor.saturating_add(1);
                 }
             }
             newly.any = true;
-            newly.bytes += self.count_loss(now, packet.number, &lost);
             if lost.contents.is_probe() {
-                self.lost_run.skip_over(packet.number);
+                self.losses.skip_over(packet.number);
             } else {
-                tally.add(&self.period, packet.number, lost.contents.repair);
-                persistent |= self.is_persistent(packet);
+                tally.add(self.control.period(), packet.number, lost.contents.repair);
+                persistent |= is_current_path && self.is_persistent(packet);
             }
             out.lost
                 .push(drop_stale_mtu_probe(lost.contents, is_current_path));
         }
+        self.losses.set_outage_gap(is_outage && has_gap);
         let tally = tally.with_persistence(persistent);
         newly.is_congestion = tally.first_new.is_some() || persistent;
         if let Some(first) = tally.first_new {
-            self.begin_recovery_period(Cause::Loss, first);
-            self.notify_congestion(now, Cause::Loss, inflight);
-            self.begin_reduction(flight);
-            self.reconsider_on_loss();
+            let event = self.log_congestion(now, Cause::Loss, inflight);
+            self.reduce_window(&event, first, flight);
+            let (rtt, counts) = (self.timing.rtt(), self.in_flight.counts());
+            if self.control.reconsider_on_loss(rtt, counts) {
+                self.ecn.stop();
+            }
         } else if tally.early.is_some() {
-            self.period.forbid_undo();
+            self.control.forbid_undo();
         }
-        self.period.on_lost(tally.in_period);
+        self.control.on_lost_in_period(tally.in_period);
         if persistent {
-            self.lost_run.clear();
-            self.rtt.forget_min_rtt();
-            self.notify_congestion(now, Cause::Persistent, inflight);
-            self.reduction = None;
+            self.losses.end_run();
+            self.timing.on_persistent_congestion();
+            let event = self.log_congestion(now, Cause::Persistent, inflight);
+            self.control.on_persistent_congestion(&event);
         }
         newly
     }
@@ -255,57 +235,18 @@ impl Recovery {
     #[cold]
     pub(crate) fn count_final_losses(&mut self, now: Time) {
         self.commit_batch();
-        while let Some(packet) = self
-            .sent
-            .oldest_in_flight()
-            .filter(|it| self.overtaken_by(*it) > 0)
-        {
-            let Some(lost) = self.sent.lose_oldest(now) else {
+        while let Some(packet) = self.in_flight.oldest() {
+            if self.in_flight.overtaken_by(packet) == 0 {
+                break;
+            }
+            let Some(lost) = self.in_flight.discard_oldest(now) else {
                 break;
             };
-            if packet.number >= self.path_from && !lost.contents.is_probe() {
-                self.update_loss_rate(&lost.contents, false);
+            if self.in_flight.is_on_current_path(packet.number) && !lost.contents.is_probe() {
+                self.losses
+                    .on_lost(&lost.contents, self.timing.rtt(), false);
             }
         }
-    }
-
-    /// Counts a loss for FEC, which helps against neither a full queue nor an outage.
-    fn update_loss_rate(&mut self, contents: &Contents, is_outage: bool) {
-        if self.rtt.has_standing_queue() {
-            self.loss_rate.on_congestion();
-        } else if is_outage {
-            self.loss_rate.on_outage();
-        } else {
-            self.loss_rate.on_lost(contents);
-        }
-    }
-
-    /// Updates the counters and the controller for a lost packet. Returns its size, or 0 if it was
-    /// a probe or was sent on an earlier path.
-    fn count_loss(&mut self, now: Time, number: PacketNumber, packet: &Resolved) -> u64 {
-        let size = u64::from(packet.size);
-        self.counts.lost += 1;
-        self.counts.bytes_lost += size;
-        if number < self.path_from {
-            return 0;
-        }
-        self.bytes_in_flight -= size;
-        if packet.contents.is_probe() {
-            return 0;
-        }
-        let sent = &packet.sent;
-        self.delivery.on_lost(size);
-        self.controller.on_lost(&LostPacket {
-            now,
-            number,
-            size,
-            sent_at: sent.sent_at,
-            prior_delivered: sent.delivered,
-            tx_in_flight: sent.tx_in_flight,
-            lost: self.delivery.lost() - sent.lost,
-            app_limited: sent.app_limited,
-        });
-        size
     }
 
     /// Responds to CE marks as to a loss, at most once per round trip, but without retransmitting
@@ -320,18 +261,26 @@ impl Recovery {
         inflight: u64,
         flight: u64,
     ) -> bool {
-        let is_after_reduction = self.period.is_after_reduction(largest);
+        let is_after_reduction = self.control.period().is_after_reduction(largest);
         if is_after_reduction {
-            self.begin_recovery_period(Cause::Mark, largest);
-            self.notify_congestion(now, Cause::Mark, inflight);
-            self.begin_reduction(flight);
+            let event = self.log_congestion(now, Cause::Mark, inflight);
+            self.reduce_window(&event, largest, flight);
         } else {
-            self.period.forbid_undo();
+            self.control.forbid_undo();
         }
         is_after_reduction
     }
 
-    fn notify_congestion(&mut self, now: Time, cause: Cause, inflight: u64) {
+    /// Starts a recovery period at the packet `first`, and a reduction from `flight` bytes in flight.
+    fn reduce_window(&mut self, event: &Congested, first: PacketNumber, flight: u64) {
+        self.control
+            .begin_recovery_period(event, first, self.next_number());
+        let is_clocked = self.timing.has_ack_clock() && self.in_flight.bytes() > 0;
+        self.control.begin_reduction(flight, is_clocked);
+    }
+
+    /// Adds a congestion event to the trace, and returns it for the controller.
+    fn log_congestion(&mut self, now: Time, cause: Cause, inflight: u64) -> Congested {
         self.log.record(now, || {
             Event::Congested(match cause {
                 Cause::Loss => "loss",
@@ -339,26 +288,19 @@ impl Recovery {
                 Cause::Persistent => "persistent",
             })
         });
-        self.controller.on_congestion(&Congested {
+        Congested {
             now,
             cause,
             inflight,
-        });
+        }
     }
 
-    /// Adds a packet to the run of consecutive lost packets, and returns whether that run now lasts
-    /// long enough to be persistent congestion (RFC 9002 s7.6.2).
+    /// Adds a packet of the current path to the run of consecutive lost packets, and returns whether
+    /// that run now lasts long enough to be persistent congestion (RFC 9002 s7.6.2).
     fn is_persistent(&mut self, packet: Oldest) -> bool {
-        let counts_from = self
-            .sampled_from
-            .map(|from| PacketNumber::new(from.get() - 1).max(self.path_from));
-        if counts_from.is_none_or(|from| packet.number < from) {
-            return false;
-        }
-        if let Some(skipped) = self.skips.skipped() {
-            self.lost_run.skip_over(skipped);
-        }
-        self.lost_run.on_lost(packet) > self.pto() * PERSISTENT_TIMEOUTS
+        self.timing.is_after_first_sample(packet.number)
+            && self.losses.extend_run(packet, self.in_flight.skipped())
+                > self.pto() * PERSISTENT_TIMEOUTS
     }
 }
 

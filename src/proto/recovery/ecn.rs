@@ -69,6 +69,8 @@ pub(crate) struct EcnReport {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct EcnValidation {
     state: EcnState,
+    /// Whether the peer reports ECN counts.
+    is_peer_counting: bool,
     /// The peer's counts from the last ACK that was accepted.
     counted: EcnCounts,
     /// Marked packets sent on any path that the peer has not counted yet.
@@ -91,16 +93,31 @@ pub(crate) struct EcnValidation {
 }
 
 impl EcnValidation {
+    /// Sets whether the peer reports ECN counts. No packet is marked unless it does.
+    pub(crate) fn set_peer_counting(&mut self, is_counting: bool) {
+        self.is_peer_counting = is_counting;
+        if !is_counting {
+            self.stop();
+        }
+    }
+
+    /// Returns whether the peer reports ECN counts, but marking has not started.
+    pub(crate) fn may_start(&self) -> bool {
+        self.is_peer_counting && self.state == EcnState::Off
+    }
+
     /// Starts testing the path at packet `next`, after ECN was negotiated or the path changed.
-    /// Earlier results are discarded.
+    /// Earlier results are discarded, and only the counts of all paths remain.
     pub(crate) fn start(&mut self, next: PacketNumber) {
-        self.state = EcnState::Testing;
-        self.from = next;
-        self.tested = 0;
-        self.lost_in_row = 0;
-        self.congested = 0;
-        self.saw_ect0 = false;
-        self.ce_at_min_window = 0;
+        *self = EcnValidation {
+            state: EcnState::Testing,
+            from: next,
+            is_peer_counting: self.is_peer_counting,
+            counted: self.counted,
+            uncounted: self.uncounted,
+            ce: self.ce,
+            ..EcnValidation::default()
+        };
     }
 
     /// Stops marking packets until [`EcnValidation::start`] is called.

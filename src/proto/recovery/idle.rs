@@ -8,17 +8,17 @@ impl Recovery {
     pub(crate) fn rest(&mut self) {
         self.commit_batch();
         self.pending = None;
-        self.sent.shrink();
+        self.in_flight.shrink();
     }
 
     /// Returns whether the state can be serialized, which a custom controller or a trace prevents.
     pub(crate) fn may_pack(&self) -> bool {
-        !matches!(self.choice, Congestion::Custom(_)) && !self.log.is_on()
+        !matches!(self.control.choice(), Congestion::Custom(_)) && !self.log.is_on()
     }
 
     /// Restores the configured congestion control algorithm after deserialization, because it is
     /// not serialized.
     pub(crate) fn on_unpacked(&mut self, choice: Congestion) {
-        self.choice = choice;
+        self.control.set_choice(choice);
     }
 }

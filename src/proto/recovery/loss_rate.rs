@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Contents, Recovery};
+use super::types::Contents;
 use crate::time::Time;
 
 /// The counts of lost and total packets are both halved when the total reaches this.
@@ -63,9 +63,9 @@ impl Counts {
     }
 }
 
-impl Recovery {
-    /// Starts the loss estimate from the counts of earlier connections.
-    pub(crate) fn seed_loss_rate(&mut self, counts: Counts) {
+impl LossRate {
+    /// Starts the estimate from the counts of earlier connections.
+    pub(super) fn seed(&mut self, counts: Counts) {
         let packets = counts.packets.min(SEED_PACKETS_MAX);
         let (scaled, all) = (
             u32::from(counts.lost) * u32::from(packets),
@@ -73,41 +73,36 @@ impl Recovery {
         );
         let lost = (scaled + u32::from(all / 2)) / u32::from(all);
         let lost = u16::try_from(lost).unwrap_or(packets);
-        self.loss_rate.all = Counts { lost, packets };
+        self.all = Counts { lost, packets };
     }
 
-    /// Returns false if [`Recovery::loss_rate`] is certain to be `None`.
-    pub(crate) fn has_recent_loss(&self) -> bool {
-        self.loss_rate.all.lost > 0
+    /// Returns false if [`LossRate::get`] is certain to be `None`.
+    pub(super) fn has_recent_loss(&self) -> bool {
+        self.all.lost > 0
     }
 
     /// Returns whether the path cache has yet to learn of a loss.
-    #[inline]
-    pub(crate) fn has_unshared_loss(&self) -> bool {
-        self.loss_rate.unshared.lost > 0
+    pub(super) fn has_unshared_loss(&self) -> bool {
+        self.unshared.lost > 0
     }
 
     /// Returns whether an update about a loss is due, or with `is_final` whether there are any counts.
-    pub(crate) fn has_loss_counts(&self, now: Time, is_final: bool) -> bool {
-        let rate = &self.loss_rate;
-        (rate.unshared.lost > 0 && now >= rate.shares_at) || (is_final && rate.unshared.packets > 0)
+    pub(super) fn is_sharing_due(&self, now: Time, is_final: bool) -> bool {
+        (self.unshared.lost > 0 && now >= self.shares_at) || (is_final && self.unshared.packets > 0)
     }
 
-    /// Takes the counts since the last call, if [`Recovery::has_loss_counts`].
-    pub(crate) fn take_loss_counts(&mut self, now: Time, is_final: bool) -> Option<Counts> {
-        if !self.has_loss_counts(now, is_final) {
+    /// Takes the counts since the last call, if [`LossRate::is_sharing_due`].
+    pub(super) fn take_unshared(&mut self, now: Time, is_final: bool) -> Option<Counts> {
+        if !self.is_sharing_due(now, is_final) {
             return None;
         }
-        let rate = &mut self.loss_rate;
-        rate.shares_at = now + SHARE_INTERVAL;
-        let mut counts = std::mem::take(&mut rate.unshared);
+        self.shares_at = now + SHARE_INTERVAL;
+        let mut counts = std::mem::take(&mut self.unshared);
         // Loss that FEC cannot recover is no reason for redundancy in later connections either.
-        counts.lost = rate.get().map_or(0, |_| counts.lost);
+        counts.lost = self.get().map_or(0, |_| counts.lost);
         Some(counts)
     }
-}
 
-impl LossRate {
     #[inline(always)]
     pub(super) fn on_acked(&mut self, contents: &Contents) {
         self.since_loss = self.since_loss.saturating_add(1);

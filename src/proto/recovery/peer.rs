@@ -52,12 +52,20 @@ impl SharedPeer {
 /// One connection's part in the shared state.
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
-    pub(super) peer: Option<SharedPeer>,
+    peer: Option<SharedPeer>,
     member: Option<Box<Member>>,
     silence: Option<Box<Silence>>,
 }
 
 impl Sharing {
+    pub(super) fn has_peer(&self) -> bool {
+        self.peer.is_some()
+    }
+
+    pub(super) fn peer_mut(&mut self) -> &mut Option<SharedPeer> {
+        &mut self.peer
+    }
+
     fn may_need_pacer(&self) -> bool {
         self.peer.as_ref().is_some_and(SharedPeer::may_need_pacer)
     }

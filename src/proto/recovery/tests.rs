@@ -10,6 +10,7 @@ mod window_reduction;
 
 use std::ops::RangeInclusive;
 
+use super::skip::Skips;
 use super::types::AckOfUnsent;
 use super::*;
 use crate::time::Timer;
@@ -59,7 +60,7 @@ impl Script {
     fn new() -> Self {
         let mut recovery = Recovery::new(number(0), Congestion::NewReno, Setup::new(MTU));
         // The scripts rely on consecutive packet numbers.
-        recovery.skips = Skips::never();
+        recovery.in_flight.set_skips(Skips::never());
         let out = Outcome::default();
         Script { recovery, out }
     }
@@ -433,12 +434,12 @@ fn packets_sent_before_reduction_do_not_grow_window() {
 fn switching_to_bbr_cancels_prr() {
     let mut script = Script::new();
     script.recovery = Recovery::new(number(0), Congestion::Auto, Setup::new(MTU));
-    script.recovery.skips = Skips::never();
+    script.recovery.in_flight.set_skips(Skips::never());
     script.send(at(0), 10);
     script.ack(at(40), &[6..=8]);
     assert_eq!(script.lost(), [0, 1, 2, 3, 4, 5]);
     assert_eq!(script.recovery.snapshot().algorithm, "BBR");
-    assert!(script.recovery.reduction.is_none());
+    assert!(!script.recovery.control.is_reducing());
 }
 
 #[test]
@@ -602,7 +603,7 @@ fn auto_congestion_control_enables_ecn_only_after_choosing_cubic() {
         None,
         "the peer reports no ECN counts"
     );
-    script.recovery.choice = Congestion::Auto;
+    script.recovery.control.set_choice(Congestion::Auto);
     script.recovery.on_new_path(MTU);
     script.recovery.start_ecn();
     for (n, rtt, algorithm, mark) in [(0, 1, "CUBIC", Some(Ecn::Ect0)), (1, 40, "BBR", None)] {
@@ -702,7 +703,7 @@ fn idle_recovery_state_uses_little_memory() {
     script.send(at(100), 2);
     script.ack(at(200), &[20_000..=20_001, 2..=19_999]);
     assert_eq!(script.recovery.snapshot().packets_in_flight, 0);
-    assert!(script.recovery.sent.memory() < 512);
+    assert!(script.recovery.in_flight.sent().memory() < 512);
     let log = size_of::<crate::trace::Log>();
     assert!(
         size_of::<Recovery>() <= 904 + log,

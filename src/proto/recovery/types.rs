@@ -75,8 +75,8 @@ impl SentPacket {
 
 /// The effects of an ACK or a timeout on the stream.
 ///
-/// The caller drains and reuses this value. `acked`, `lost` and `lost_large` accumulate across
-/// calls, while the other fields are overwritten.
+/// The caller drains and reuses this value. `acked` and the losses accumulate across calls,
+/// while the other fields are overwritten.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     /// The contents of newly acknowledged packets, including those already declared lost.
@@ -86,6 +86,9 @@ pub(crate) struct Outcome {
     /// Lost packets on the current path that were larger than 1,200 bytes, excluding
     /// probes.
     pub lost_large: u32,
+    /// The same for packets larger than `DATAGRAM_FLOOR` and of at most 1,200 bytes. Their loss may
+    /// indicate an unusually small path MTU.
+    pub lost_above_floor: u8,
     /// How many ack-eliciting probes to send, regardless of the congestion window (RFC 9002
     /// s6.2.4).
     pub probes: u8,

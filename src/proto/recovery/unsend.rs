@@ -10,18 +10,15 @@
 //! of packets only once they have definitely been sent. That notification still precedes any later
 //! event.
 
-use crate::congestion::{Algorithm, Controller, Sent};
+use super::Recovery;
+use super::control::{self, Control};
+use super::ecn::EcnValidation;
+use super::in_flight;
+use super::pto::ProbeTimer;
+use super::types::{Outcome, SentPacket};
+use crate::congestion::Sent;
 use crate::time::Time;
 use crate::wire::PacketNumber;
-
-use super::delivery::Delivery;
-use super::ecn::EcnValidation;
-use super::prr::Reduction;
-use super::pto::ProbeTimer;
-use super::sent_packets::Mark;
-use super::types::{Outcome, SentPacket};
-use super::window_usage::WindowUsage;
-use super::{Pacer, Recovery};
 
 /// The most sent packets not yet reported to the congestion controller: one full send batch, plus
 /// one packet.
@@ -40,9 +37,9 @@ pub(super) struct PendingBatch {
 
 impl PendingBatch {
     #[inline(never)]
-    fn report(&mut self, controller: &mut Algorithm) {
+    fn report(&mut self, control: &mut Control) {
         for queued in &self.packets {
-            controller.on_sent(&queued.event);
+            control.report_sent(&queued.event);
         }
         self.packets.clear();
     }
@@ -64,35 +61,12 @@ struct PendingPacket {
 }
 
 /// The state that sending changes, saved before the first packet of a batch.
-#[derive(Clone, Debug)]
+#[derive(Debug, Default)]
 struct Checkpoint {
-    sent: Mark,
-    pacer: Pacer,
-    delivery: Delivery,
-    usage: WindowUsage,
-    ecn: EcnValidation,
+    in_flight: in_flight::Checkpoint,
+    control: control::Checkpoint,
     probe_timer: ProbeTimer,
-    reduction: Option<Reduction>,
-    idle_since: Option<Time>,
-    bytes_in_flight: u64,
-    packets_sent: u64,
-}
-
-impl Default for Checkpoint {
-    fn default() -> Self {
-        Checkpoint {
-            sent: Mark::default(),
-            pacer: Pacer::new(0),
-            delivery: Delivery::default(),
-            usage: WindowUsage::new(PacketNumber::default()),
-            ecn: EcnValidation::default(),
-            probe_timer: ProbeTimer::default(),
-            reduction: None,
-            idle_since: None,
-            bytes_in_flight: 0,
-            packets_sent: 0,
-        }
-    }
+    ecn: EcnValidation,
 }
 
 impl Recovery {
@@ -109,7 +83,7 @@ impl Recovery {
         if let Some(pending) = &mut self.pending {
             pending.has_checkpoint = false;
             if !pending.packets.is_empty() {
-                pending.report(&mut self.controller);
+                pending.report(&mut self.control);
             }
         }
     }
@@ -119,23 +93,16 @@ impl Recovery {
     pub(super) fn checkpoint_batch(&mut self) {
         let pending = self.pending.get_or_insert_default();
         if pending.packets.len() >= PENDING_MAX {
-            pending.report(&mut self.controller);
+            pending.report(&mut self.control);
         } else if pending.has_checkpoint {
             return;
         }
         pending.has_checkpoint = true;
-        // Building a new value would copy each field twice.
         let saved = &mut pending.checkpoint;
-        saved.sent = self.sent.mark();
-        saved.pacer = self.pacer.clone();
-        saved.delivery = self.delivery;
-        saved.usage = self.usage;
+        saved.in_flight = self.in_flight.checkpoint();
+        self.control.save(&mut saved.control);
+        saved.probe_timer = *self.timing.probe_timer();
         saved.ecn = self.ecn.clone();
-        saved.probe_timer = self.probe_timer;
-        saved.reduction = self.reduction;
-        saved.idle_since = self.idle_since;
-        saved.bytes_in_flight = self.bytes_in_flight;
-        saved.packets_sent = self.counts.sent;
     }
 
     /// Returns true only on the first call for the idle period that began at `since`. The
@@ -168,7 +135,7 @@ impl Recovery {
         let mut replay = Vec::new();
         while let Some(queued) = pending.packets.pop() {
             let number = self.next_number().prev();
-            let Some(packet) = self.sent.unsend_newest() else {
+            let Some(packet) = self.in_flight.unsend_newest() else {
                 break;
             };
             if number >= from {
@@ -184,7 +151,7 @@ impl Recovery {
             replay.push((queued, again));
         }
         if std::mem::take(&mut pending.has_checkpoint) {
-            self.restore(pending.checkpoint.clone());
+            self.restore(&pending.checkpoint);
         }
         self.pending = Some(pending);
         for (queued, packet) in replay.into_iter().rev() {
@@ -192,16 +159,10 @@ impl Recovery {
         }
     }
 
-    fn restore(&mut self, checkpoint: Checkpoint) {
-        self.sent.restore(checkpoint.sent);
-        self.pacer = checkpoint.pacer;
-        self.delivery = checkpoint.delivery;
-        self.usage = checkpoint.usage;
-        self.ecn = checkpoint.ecn;
-        self.probe_timer = checkpoint.probe_timer;
-        self.reduction = checkpoint.reduction;
-        self.idle_since = checkpoint.idle_since;
-        self.bytes_in_flight = checkpoint.bytes_in_flight;
-        self.counts.sent = checkpoint.packets_sent;
+    fn restore(&mut self, saved: &Checkpoint) {
+        self.in_flight.restore(saved.in_flight);
+        self.control.restore(&saved.control);
+        self.timing.restore(saved.probe_timer);
+        self.ecn = saved.ecn.clone();
     }
 }

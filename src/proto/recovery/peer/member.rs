@@ -1,10 +1,11 @@
 //! One connection's use of the shared pacer.
 
-use std::time::Duration;
-
-use crate::congestion::{float, initial_window, minimum_window, whole};
-use crate::recovery::Recovery;
+use super::Sharing;
+use crate::congestion::initial_window;
+use crate::recovery::control::Control;
+use crate::recovery::in_flight::InFlight;
 use crate::recovery::overload::{SharedPacer, Ticket};
+use crate::recovery::rtt::RttEstimator;
 use crate::time::Time;
 
 /// A connection with at most this many packets queued and in flight needs no ticket, so that a
@@ -46,36 +47,45 @@ impl Member {
     }
 }
 
-impl Recovery {
-    /// Returns false if [`Recovery::begin_shared_batch`] has nothing to do.
+impl Sharing {
+    /// Returns whether this connection uses the shared pacer, or may have to.
     #[inline]
-    pub(crate) fn may_share_pacer(&self) -> bool {
-        self.sharing.member.is_some() || self.sharing.may_need_pacer()
+    pub(in crate::recovery) fn may_share_pacer(&self) -> bool {
+        self.member.is_some() || self.may_need_pacer()
+    }
+
+    /// Returns the `waiting` bytes if the shared pacer must be consulted about them. The connection
+    /// leaves the pacer if `waiting` is `None`, or too few connections remain.
+    pub(in crate::recovery) fn begin_batch(&mut self, waiting: Option<u64>) -> Option<u64> {
+        let waiting = waiting.filter(|_| self.may_need_pacer());
+        if waiting.is_none() {
+            self.member = None;
+        }
+        waiting.filter(|bytes| *bytes > 0 || self.member.is_some())
     }
 
     /// Reports new ACKs to the shared pacer, and finds out how much the next batch may hold.
-    /// `waiting` is the bytes that are ready to be sent, or `None` to do without the pacer.
-    pub(crate) fn begin_shared_batch(&mut self, now: Time, waiting: Option<u64>) {
-        match waiting.filter(|_| self.sharing.may_need_pacer()) {
-            Some(0) if self.sharing.member.is_none() => {}
-            Some(waiting) => self.consult_pacer(now, waiting),
-            None => self.sharing.member = None,
-        }
-    }
-
-    fn consult_pacer(&mut self, now: Time, waiting: u64) {
-        let (delivered, flight, mtu) = (self.delivery.delivered(), self.bytes_in_flight, self.mtu);
+    pub(in crate::recovery) fn consult_pacer(
+        &mut self,
+        now: Time,
+        waiting: u64,
+        control: &Control,
+        in_flight: &InFlight,
+        rtt: &RttEstimator,
+    ) {
+        let (delivered, mtu) = (control.delivery().delivered(), control.mtu());
+        let (flight, lost) = (in_flight.bytes(), in_flight.counts().lost);
         let is_sparse = waiting.saturating_add(flight) <= SPARSE_PACKETS * u64::from(mtu);
         // Tickets that wait for congestion windows to open would all be used at once.
-        let has_room = flight == 0 || !self.is_window_full();
-        let Some(peer) = &self.sharing.peer else {
+        let has_room = flight == 0 || !control.is_window_full(flight);
+        let Some(peer) = &self.peer else {
             return;
         };
-        let is_new = self.sharing.member.is_none();
-        let member = self.sharing.member.get_or_insert_default();
+        let is_new = self.member.is_none();
+        let member = self.member.get_or_insert_default();
         let before = std::mem::replace(&mut member.delivered, delivered);
         let acked = delivered.saturating_sub(if is_new { delivered } else { before });
-        let has_lost = std::mem::replace(&mut member.lost, self.counts.lost) < self.counts.lost;
+        let has_lost = std::mem::replace(&mut member.lost, lost) < lost;
         // The loss of a whole first flight takes a timeout to show.
         let may_be_losing = has_lost && !is_new || delivered < initial_window(mtu);
         (member.flight, member.limit) = (flight, None);
@@ -85,7 +95,7 @@ impl Recovery {
                 pacer.on_loss();
             }
             if is_new || acked > 0 {
-                pacer.on_acked(now, acked, &self.rtt);
+                pacer.on_acked(now, acked, rtt);
             }
             if waiting > 0 {
                 pacer.count_sender(now, &mut member.counted_in);
@@ -97,13 +107,13 @@ impl Recovery {
         });
     }
 
-    /// Reports the packets since [`Recovery::begin_shared_batch`] to the shared pacer.
+    /// Reports the packets since [`Sharing::consult_pacer`] to the shared pacer.
     #[inline]
-    pub(crate) fn end_shared_batch(&mut self, now: Time) {
-        let (Some(member), Some(peer)) = (&mut self.sharing.member, &self.sharing.peer) else {
+    pub(in crate::recovery) fn end_batch(&mut self, now: Time, inflight: u64) {
+        let (Some(member), Some(peer)) = (&mut self.member, &self.peer) else {
             return;
         };
-        let sent = self.bytes_in_flight.saturating_sub(member.flight);
+        let sent = inflight.saturating_sub(member.flight);
         if sent > 0 {
             let unpaid = sent.saturating_sub(member.credit);
             member.credit -= sent - unpaid;
@@ -112,23 +122,14 @@ impl Recovery {
     }
 
     /// Returns whether the shared pacer is on.
-    pub(crate) fn is_sharing_pacer(&self) -> bool {
-        self.sharing.member.as_ref().is_some_and(|it| it.is_paced)
-    }
-
-    /// Returns the least pacing rate while the shared pacer is on, which is the minimum window per
-    /// `rtt`. BBR can take a wait for a ticket for a slow path, and would then leave its turns unused.
-    pub(in crate::recovery) fn shared_rate_min(&self, rtt: Duration) -> u64 {
-        match self.has_chosen_bbr() {
-            true => whole(float(minimum_window(self.mtu)) / rtt.as_secs_f64()),
-            false => 0,
-        }
+    pub(in crate::recovery) fn is_sharing_pacer(&self) -> bool {
+        self.member.as_ref().is_some_and(|it| it.is_paced)
     }
 
     /// Returns whether many connections to this peer fill the path. Every packet that is not needed
     /// then takes the place of one that is.
-    pub(crate) fn is_path_full(&self) -> bool {
-        let member = self.sharing.member.as_ref();
+    pub(in crate::recovery) fn is_path_full(&self) -> bool {
+        let member = self.member.as_ref();
         member.is_some_and(|it| it.is_paced || it.is_queuing)
     }
 
@@ -136,15 +137,15 @@ impl Recovery {
     /// rate is then no measure of the path. Behind a long queue, the controller must see a full pipe,
     /// or it would stay in Startup.
     #[inline]
-    pub(crate) fn is_held_below_capacity(&self) -> bool {
-        let member = self.sharing.member.as_ref();
-        member.is_some_and(|it| !it.is_queuing) && self.shared_pacer_wait().is_some()
+    pub(in crate::recovery) fn is_held_below_capacity(&self, inflight: u64) -> bool {
+        let member = self.member.as_ref();
+        member.is_some_and(|it| !it.is_queuing) && self.pacer_wait(inflight).is_some()
     }
 
     /// Returns when to try again, if the shared pacer allows no further packet now.
     #[inline]
-    pub(crate) fn shared_pacer_wait(&self) -> Option<Time> {
-        let (flight_max, at) = self.sharing.member.as_ref()?.limit?;
-        (self.bytes_in_flight >= flight_max).then_some(at)
+    pub(in crate::recovery) fn pacer_wait(&self, inflight: u64) -> Option<Time> {
+        let (flight_max, at) = self.member.as_ref()?.limit?;
+        (inflight >= flight_max).then_some(at)
     }
 }

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use super::Sharing;
 use super::budget::Slot;
-use crate::recovery::Recovery;
 use crate::time::Time;
 
 /// A slot expires if its owner sends nothing for this long, and for two probe timeouts. So the
@@ -72,15 +71,17 @@ impl Sharing {
             peer.0.budget.release(slot);
         }
     }
-}
 
-impl Recovery {
     /// Handles an expired timer that would send a probe or start a trial. Returns `None` if the
-    /// connection has not waited, and need not.
-    pub(crate) fn ask_to_probe(&mut self, now: Time) -> Option<Wait> {
-        let (sent_at, pto) = (self.oldest_in_flight().unwrap_or(now), self.pto());
-        let budget = &self.sharing.peer.as_ref()?.0.budget;
-        let silence = self.sharing.silence.get_or_insert_with(|| {
+    /// connection has not waited, and need not. `sent_at` is when it sent the packet that timed out.
+    pub(in crate::recovery) fn ask_to_probe(
+        &mut self,
+        now: Time,
+        sent_at: Time,
+        pto: Duration,
+    ) -> Option<Wait> {
+        let budget = &self.peer.as_ref()?.0.budget;
+        let silence = self.silence.get_or_insert_with(|| {
             Box::new(Silence {
                 began: sent_at,
                 probed_at: sent_at,
@@ -111,21 +112,21 @@ impl Recovery {
         silence.waits_until.map(Wait::Until)
     }
 
-    /// Returns when to handle a probe timeout that expires `at`.
+    /// Returns when to handle a probe timeout that expires `at`, after `pto_count` earlier ones.
     #[inline(always)]
-    pub(in crate::recovery) fn after_wait(&self, at: Time) -> Time {
-        let Some(until) = self.sharing.silence.as_ref().and_then(|it| it.waits_until) else {
+    pub(in crate::recovery) fn after_wait(&self, at: Time, pto_count: u32) -> Time {
+        let Some(until) = self.silence.as_ref().and_then(|it| it.waits_until) else {
             return at;
         };
-        until.clamp(at, at + DELAY_MAX * (1 << self.pto_count().min(8)))
+        until.clamp(at, at + DELAY_MAX * (1 << pto_count.min(8)))
     }
 
     /// Tells all connections to the peer that a route has changed.
-    pub(crate) fn share_move(&mut self, now: Time) {
-        if let Some(peer) = &self.sharing.peer {
+    pub(in crate::recovery) fn share_move(&mut self, now: Time) {
+        if let Some(peer) = &self.peer {
             peer.0.budget.on_moved(now);
         }
-        if let Some(silence) = &mut self.sharing.silence {
+        if let Some(silence) = &mut self.silence {
             (silence.waits_until, silence.is_behind) = (None, false);
         }
     }

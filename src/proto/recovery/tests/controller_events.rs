@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::*;
-use crate::congestion::{AckSample, Cause, Congested, LostPacket, RateSample};
+use crate::congestion::{AckSample, Cause, Congested, LostPacket, RateSample, Sent};
 
 /// Every event that a controller has received.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ impl Spy {
         let choice = Congestion::custom(move |_| Box::new(spy.clone()));
         let mut script = Script::new();
         script.recovery = Recovery::new(number(0), choice, Setup::new(MTU));
-        script.recovery.skips = Skips::never();
+        script.recovery.in_flight.set_skips(Skips::never());
         script.recovery.on_handshake_rtt(ms(100));
         script
     }
@@ -375,7 +375,7 @@ fn pacer_uses_the_controllers_send_quantum() {
             quantum: wanted,
             ..Spy::default()
         };
-        assert_eq!(spy.script().recovery.pacer.quantum(), quantum);
+        assert_eq!(spy.script().recovery.control.pacer().quantum(), quantum);
     }
     assert_eq!(
         Spy::default().script().recovery.snapshot().state,
@@ -387,7 +387,10 @@ fn pacer_uses_the_controllers_send_quantum() {
 fn auto_congestion_control_chooses_algorithm_for_each_path() {
     let mut script = Script::new();
     script.recovery = Recovery::new(number(0), Congestion::Auto, Setup::new(MTU));
-    script.recovery.skips = Skips::new(0, number(u64::MAX), 0);
+    script
+        .recovery
+        .in_flight
+        .set_skips(Skips::new(0, number(u64::MAX), 0));
     let name = |script: &Script| script.recovery.snapshot().algorithm;
     script.send(Time::ZERO, 1);
     assert_eq!(name(&script), "undecided");

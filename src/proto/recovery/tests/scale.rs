@@ -16,9 +16,9 @@ const TOTAL: u64 = 10_000_000_000_000;
 fn counters_stay_exact_after_ten_terabytes() {
     let before = TOTAL - tier(30, 300) * 1_000_000_000;
     let mut recovery = Recovery::new(number(0), Congestion::NewReno, Setup::new(SIZE));
-    recovery.skips = Skips::never();
+    recovery.in_flight.set_skips(Skips::never());
     recovery.on_handshake_rtt(ms(2));
-    recovery.delivery.on_delivered(at(0), before);
+    recovery.control.on_delivered(at(0), before);
     let mut outcome = Outcome::default();
     let (mut now, mut sent, mut next_data) = (at(0), before, before);
     while sent < TOTAL {
@@ -60,7 +60,7 @@ fn counters_stay_exact_after_ten_terabytes() {
     }
     let snapshot = recovery.snapshot();
     let flights = (sent - before) / (FLIGHT * u64::from(SIZE));
-    assert!(sent >= TOTAL && recovery.delivery.delivered() == sent);
+    assert!(sent >= TOTAL && recovery.control.delivery().delivered() == sent);
     assert_eq!(snapshot.packets_sent, flights * FLIGHT);
     // Only the first late packet is declared lost. After that, the path is known to reorder.
     assert_eq!(snapshot.packets_lost, 1);

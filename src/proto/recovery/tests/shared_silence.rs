@@ -7,7 +7,7 @@ fn timed_out() -> [Script; 6] {
     let peer = SharedPeer::new(None);
     std::array::from_fn(|index| {
         let mut script = Script::with_rtt(10);
-        script.recovery.sharing.peer = Some(peer.clone());
+        *script.recovery.shared_peer() = Some(peer.clone());
         script.send(at(100), 1);
         assert_eq!(script.recovery.ask_to_probe(at(140)).is_some(), index >= 4);
         script

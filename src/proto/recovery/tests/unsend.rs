@@ -184,7 +184,7 @@ proptest! {
 fn cwnd_shrinks_once_after_idle_despite_repeated_send_failures() {
     let mut side = Side::new(&Congestion::NewReno);
     for _ in 0..4 {
-        let count = side.recovery.window_packets();
+        let count = side.recovery.control.window_packets();
         side.send(count, MTU, false, false);
         side.apply(&Op::Pass(30_000_000));
         side.apply(&Op::Ack {
@@ -201,7 +201,7 @@ fn cwnd_shrinks_once_after_idle_despite_repeated_send_failures() {
         side.recovery.unsend(next, &mut Outcome::default());
         windows.push(side.recovery.snapshot().cwnd);
         assert!(
-            side.recovery.idle_since.is_some(),
+            side.recovery.in_flight.is_idle(),
             "the connection is still idle"
         );
     }

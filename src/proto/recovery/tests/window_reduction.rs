@@ -19,7 +19,11 @@ fn spurious_loss_restores_cwnd_and_widens_reordering_window() {
     assert_eq!(script.cwnd(), 16_000);
     assert_eq!(script.recovery.snapshot().ssthresh, u64::MAX);
     assert_eq!(
-        script.recovery.reordering.window(script.recovery.rtt()),
+        script
+            .recovery
+            .control
+            .reordering()
+            .window(script.recovery.rtt()),
         ms(50)
     );
     // The packet threshold no longer applies.
@@ -149,7 +153,7 @@ fn bytes_in_flight_equal_cwnd_when_prr_ends() {
         script.send(at(110), 1);
     }
     assert_eq!(script.recovery.snapshot().bytes_in_flight, script.cwnd());
-    assert!(script.recovery.reduction.is_none());
+    assert!(!script.recovery.control.is_reducing());
 }
 
 #[test]
@@ -159,7 +163,7 @@ fn prr_is_not_used_after_pto() {
     script.send(at(400), 2);
     script.ack(at(500), &[10..=10]);
     assert_eq!(script.lost().len(), 10);
-    assert!(script.recovery.reduction.is_none());
+    assert!(!script.recovery.control.is_reducing());
     // The window is half of the twelve packets that were in flight. One packet is still in flight.
     assert_eq!(script.recovery.cwnd_room(), 7_200 - 1_200);
 }
@@ -299,13 +303,13 @@ fn prr_ends_when_nothing_is_in_flight() {
     script.ack(at(100), &[1..=3]);
     script.ack(at(110), &[9..=9, 1..=3]);
     assert_eq!(script.lost(), [4, 5, 6]);
-    assert!(script.recovery.reduction.is_some());
+    assert!(script.recovery.control.is_reducing());
     let (due, why) = script.deadline().unwrap();
     assert_eq!(why, Timer::Loss);
     script.timeout(due);
     assert_eq!(script.lost(), [7, 8]);
     assert_eq!(script.recovery.bytes_in_flight(), 0);
-    assert!(script.recovery.reduction.is_none());
+    assert!(!script.recovery.control.is_reducing());
     assert_eq!(script.recovery.cwnd_room(), script.cwnd());
 }
 

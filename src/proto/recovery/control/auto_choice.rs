@@ -5,10 +5,13 @@
 
 use std::time::Duration;
 
-use super::{Recovery, Snapshot};
+use super::Control;
 use crate::congestion::{
     Algorithm, Bbr, Congestion, Controller, Cubic, DATA_CENTER_RTT, LOCAL_RTT,
 };
+use crate::recovery::in_flight::Counts;
+use crate::recovery::rtt::RttEstimator;
+use crate::recovery::sent_packets::Snapshot;
 use crate::time::{Nanos, Time};
 
 /// The score at which BBR replaces CUBIC. Each recovery period that starts without queueing delay
@@ -20,35 +23,46 @@ const QUEUE_PENALTY: u8 = 4;
 /// BBR tolerates a queue up to this length too.
 const LONG_QUEUE: Nanos = Nanos::of(Duration::from_millis(50));
 
-impl Recovery {
-    /// Updates the score when a recovery period starts.
-    pub(super) fn reconsider_on_loss(&mut self) {
+impl Control {
+    /// Updates the score when a recovery period starts. Returns whether BBR has replaced CUBIC.
+    #[must_use]
+    pub(in crate::recovery) fn reconsider_on_loss(
+        &mut self,
+        rtt: &RttEstimator,
+        counts: &Counts,
+    ) -> bool {
         // A short queue is full only around a loss, so the smoothed RTT would hide it.
-        let (true, Some(min_rtt), Some(rtt)) = (
-            self.has_chosen_cubic(),
-            self.rtt.min_rtt(),
-            self.rtt.latest(),
-        ) else {
-            return;
+        let (true, Some(min_rtt), Some(rtt)) =
+            (self.has_chosen_cubic(), rtt.min_rtt(), rtt.latest())
+        else {
+            return false;
         };
         // When many senders overload one link (incast), even the minimum RTT includes a full queue.
         // The RTT then cannot reveal the queue, so use the loss rate.
-        let is_overloaded = self.counts.lost > self.counts.sent / 12;
+        let is_overloaded = counts.lost > counts.sent / 12;
         self.bbr_score =
             match min_rtt >= LOCAL_RTT.duration() && rtt < min_rtt * 6 / 5 && !is_overloaded {
                 true => self.bbr_score + 1,
                 false => self.bbr_score.saturating_sub(QUEUE_PENALTY),
             };
-        if self.bbr_score == SCORE_MAX {
-            self.switch_to_bbr();
+        if self.bbr_score != SCORE_MAX {
+            return false;
         }
+        self.switch_to_bbr();
+        true
     }
 
-    /// Handles an ACK for a packet that was sent with a full window.
+    /// Handles an ACK for a packet that was sent with a full window. Returns whether the controller
+    /// has been replaced.
     #[inline(always)]
-    pub(super) fn reconsider_on_ack(&mut self, now: Time, sent: &Snapshot) {
-        let Some(srtt) = self.rtt.smoothed_nanos() else {
-            return;
+    pub(super) fn reconsider_on_ack(
+        &mut self,
+        now: Time,
+        sent: &Snapshot,
+        rtt: &RttEstimator,
+    ) -> bool {
+        let Some(srtt) = rtt.smoothed_nanos() else {
+            return false;
         };
         if self.has_chosen_cubic() {
             // A pause of a host lengthens one round trip, and a queue the previous one too.
@@ -58,15 +72,14 @@ impl Recovery {
             ];
             if srtt > LONG_QUEUE && rounds.iter().all(|it| *it > LONG_QUEUE) && !self.is_low_rtt {
                 self.switch_to_bbr();
+                return true;
             }
-        } else if self.has_guessed_bbr()
-            && self
-                .rtt
-                .min_rtt()
-                .is_some_and(|it| it < DATA_CENTER_RTT / 2)
+        } else if self.has_guessed_bbr() && rtt.min_rtt().is_some_and(|it| it < DATA_CENTER_RTT / 2)
         {
             self.switch_to(Algorithm::Cubic(Box::new(Cubic::new(self.setup))));
+            return true;
         }
+        false
     }
 
     fn has_chosen_cubic(&self) -> bool {
@@ -76,7 +89,7 @@ impl Recovery {
         )
     }
 
-    pub(super) fn has_chosen_bbr(&self) -> bool {
+    pub(in crate::recovery) fn has_chosen_bbr(&self) -> bool {
         matches!(
             (&self.choice, &self.controller),
             (Congestion::Auto, Algorithm::Bbr(_))
@@ -95,6 +108,5 @@ impl Recovery {
     fn switch_to(&mut self, controller: Algorithm) {
         (self.controller, self.reduction) = (controller, None);
         self.controller.on_mtu(self.mtu);
-        self.ecn.stop();
     }
 }
