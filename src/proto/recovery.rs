@@ -42,7 +42,7 @@ use serde::{Deserialize, Serialize};
 use crate::congestion::{Algorithm, Congestion, Controller, Setup};
 use crate::time::{Nanos, Time};
 use crate::trace::Log;
-use crate::wire::{Clock, Ecn, PacketNumber, TruncatedNumber};
+use crate::wire::{Ecn, PacketNumber, TruncatedNumber};
 
 use control::Control;
 use ecn::EcnValidation;
@@ -59,7 +59,9 @@ pub use overload::{PacerLock, PeerPacer};
 pub(crate) use peer::{SharedPeer, Wait};
 pub(crate) use pto::STEADY_ACK_DELAY;
 pub(crate) use rtt::RttEstimator;
-pub(crate) use types::{Admission, Contents, Limit, Outcome, RecoverySnapshot, SentPacket};
+pub(crate) use types::{
+    AckReport, Admission, Contents, Limit, Outcome, RecoverySnapshot, SentPacket,
+};
 
 /// Loss recovery, congestion control and pacing of one connection.
 #[derive(Debug, Serialize, Deserialize)]
@@ -127,12 +129,6 @@ impl Recovery {
     /// Records that the peer may hold the ACK of a repair packet.
     pub(crate) fn allow_late_repair_acks(&mut self) {
         self.timing.allow_late_repair_acks();
-    }
-
-    /// Sets the peer's timestamp for the next [`Recovery::on_ack`].
-    #[inline]
-    pub(crate) fn set_arrival(&mut self, arrival: Option<Clock>) {
-        self.control.set_arrival(arrival);
     }
 
     /// Returns whether ACKs wait in a queue. Their loss is then no sign of a lossy link, and asking for

@@ -9,6 +9,7 @@ use super::{
     Setup,
 };
 use crate::time::Time;
+use crate::wire::Clock;
 
 /// The congestion controller of a connection.
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,6 +62,15 @@ impl Algorithm {
             Algorithm::Bbr(_) => "BBR",
             Algorithm::Auto(_) => "undecided",
             Algorithm::Custom(_) => "custom",
+        }
+    }
+
+    /// Like [`Controller::on_ack`], with the peer's timestamp if the ACK has one.
+    #[inline(always)]
+    pub(crate) fn on_stamped_ack(&mut self, sample: &AckSample, arrival: Option<Clock>) {
+        match self {
+            Algorithm::Bbr(bbr) => bbr.on_stamped_ack(sample, arrival),
+            _ => self.on_ack(sample),
         }
     }
 

@@ -308,11 +308,17 @@ impl Bbr {
         }
     }
 
-    /// Sets the peer's timestamp for the next ACK.
-    pub(crate) fn set_arrival(&mut self, arrival: Option<Clock>) {
-        if let Some(path) = &mut self.path {
-            path.set_arrival(arrival);
+    /// Like [`Controller::on_ack`], with the peer's timestamp if the ACK has one.
+    pub(super) fn on_stamped_ack(&mut self, sample: &AckSample, arrival: Option<Clock>) {
+        self.delivered = sample.delivered;
+        self.head_start.on_ack(sample);
+        if let (State::Startup, Some(path)) = (self.state, &mut self.path) {
+            path.measure_flight(sample, self.cwnd, self.mtu);
         }
+        if let Some(rate) = &sample.rate {
+            self.update(sample, rate, arrival);
+        }
+        self.before_event = None;
     }
 
     /// Returns the time that ACKs spend in a queue.
@@ -359,11 +365,11 @@ impl Bbr {
     }
 
     /// Updates the model and the control parameters for an ACK (`UpdateOnACK`).
-    fn update(&mut self, sample: &AckSample, rate: &RateSample) {
+    fn update(&mut self, sample: &AckSample, rate: &RateSample, arrival: Option<Clock>) {
         let mut rs = Rs::new(sample, rate);
         rs.app_limited |= self.probe_rtt.held_back(rs.prior_delivered);
         if let Some(path) = &mut self.path {
-            path.correct(&mut rs);
+            path.correct(&mut rs, arrival);
             if let Some(min_rtt) = path.renewed_min_rtt(&rs, self.min_rtt.min_rtt()) {
                 self.min_rtt.set(rs.now, min_rtt);
             }
@@ -553,15 +559,7 @@ impl Bbr {
 
 impl Controller for Bbr {
     fn on_ack(&mut self, sample: &AckSample) {
-        self.delivered = sample.delivered;
-        self.head_start.on_ack(sample);
-        if let (State::Startup, Some(path)) = (self.state, &mut self.path) {
-            path.measure_flight(sample, self.cwnd, self.mtu);
-        }
-        if let Some(rate) = &sample.rate {
-            self.update(sample, rate);
-        }
-        self.before_event = None;
+        self.on_stamped_ack(sample, None);
     }
 
     fn on_sent(&mut self, sent: &Sent) {

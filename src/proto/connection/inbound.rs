@@ -28,6 +28,7 @@ use crate::error::{CloseReason, PeerFault, ResetCode};
 use crate::fec::Repair;
 use crate::limits::{UNSENT_ACKS_MAX, heap_total};
 use crate::reach::{Acked, PacketInfo};
+use crate::recovery::AckReport;
 use crate::stream::{Receiver, Refusal};
 use crate::time::{Time, Timer};
 use crate::wire::{
@@ -273,13 +274,17 @@ impl Connection {
             return self.on_ack_of_unsent();
         }
         let AckFields { delay, ecn, .. } = block.fields;
-        self.recovery.set_arrival(block.arrival);
+        let report = AckReport {
+            delay,
+            counts: ecn,
+            arrival: block.arrival,
+        };
         let timeouts = self.recovery.pto_count();
         let is_in_first_step = self.recovery.is_in_first_step();
         let (recovery, out) = (&mut self.recovery, &mut self.outcome);
         let result = match ranges.single().filter(|_| self.config.fast_paths) {
-            Some(range) => recovery.on_ack(now, std::iter::once(range), delay, ecn, out),
-            None => recovery.on_ack(now, ranges.iter(), delay, ecn, out),
+            Some(range) => recovery.on_ack(now, std::iter::once(range), report, out),
+            None => recovery.on_ack(now, ranges.iter(), report, out),
         };
         if result.is_err() {
             return self.on_ack_of_unsent();

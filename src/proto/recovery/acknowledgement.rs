@@ -6,7 +6,6 @@
 //! 4. Pass a summary of all this to `Controller::on_ack`.
 
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
 use super::Recovery;
 use super::control::AckSummary;
@@ -14,11 +13,11 @@ use super::detection::drop_stale_mtu_probe;
 use super::ecn::EcnReport;
 use super::sent_packets::{Resolved, Snapshot};
 use super::timing::LargestAcked;
-use super::types::{AckOfUnsent, Outcome};
+use super::types::{AckOfUnsent, AckReport, Outcome};
 use crate::congestion::minimum_window;
 use crate::time::{Nanos, Time};
 use crate::trace::Event;
-use crate::wire::{EcnCounts, PacketNumber};
+use crate::wire::PacketNumber;
 
 /// The packets that one ACK block newly acknowledges.
 #[derive(Debug, Default)]
@@ -41,8 +40,8 @@ struct NewlyAcked {
 }
 
 impl Recovery {
-    /// Processes an ACK block with its `ranges`, highest first, and its ECN `counts`, if any. The
-    /// cost is proportional to the number of packets newly acknowledged or lost.
+    /// Processes an ACK block with its `ranges`, highest first. The cost is proportional to the
+    /// number of packets newly acknowledged or lost.
     ///
     /// # Errors
     /// Returns [`AckOfUnsent`] if a range covers a packet that was never sent. The state is then
@@ -51,8 +50,7 @@ impl Recovery {
         &mut self,
         now: Time,
         ranges: impl Iterator<Item = RangeInclusive<PacketNumber>> + Clone,
-        delay: Duration,
-        counts: Option<EcnCounts>,
+        report: AckReport,
         out: &mut Outcome,
     ) -> Result<(), AckOfUnsent> {
         if ranges
@@ -64,6 +62,8 @@ impl Recovery {
         self.commit_batch();
         let (next, inflight_before) = (self.next_number(), self.in_flight.bytes());
         let largest_in_block = ranges.clone().next().map(|range| *range.end());
+        // Only the BBR of `Auto` uses timestamps, from the ACK after the one that has chosen it.
+        let arrival = report.arrival.filter(|_| self.control.has_chosen_bbr());
         if self.was_suspended(now) {
             self.timing.on_resumed(next);
         }
@@ -75,7 +75,7 @@ impl Recovery {
             return Ok(());
         };
         let congested = self.ecn.on_ack(&EcnReport {
-            counts,
+            counts: report.counts,
             newly_acked: newly.marked,
             is_newest: largest_in_block > self.in_flight.largest_acked(),
             next,
@@ -84,7 +84,7 @@ impl Recovery {
         self.ecn.on_window(is_minimum);
         self.in_flight.on_largest_acked(largest.number);
         self.sharing.on_acked(newly.sent_at);
-        let rtt = self.measure(now, largest, largest_in_block, Nanos::of(delay));
+        let rtt = self.measure(now, largest, largest_in_block, Nanos::of(report.delay));
         if newly.all_spurious {
             self.log.record(now, || Event::Undone);
             self.control.undo(now);
@@ -106,6 +106,7 @@ impl Recovery {
             inflight_before,
             inflight: self.in_flight.bytes(),
             rtt,
+            arrival,
             next,
         };
         self.notify_ack(now, summary);

@@ -62,6 +62,8 @@ pub(super) struct AckSummary<'a> {
     pub(super) inflight_before: u64,
     pub(super) inflight: u64,
     pub(super) rtt: Option<Nanos>,
+    /// The peer's timestamp.
+    pub(super) arrival: Option<Clock>,
     /// The next packet to be sent.
     pub(super) next: PacketNumber,
 }
@@ -256,14 +258,6 @@ impl Control {
         self.delivery.on_drained(Limit::Application, Some(now));
     }
 
-    /// Sets the peer's timestamp for the next [`Control::on_ack`].
-    #[inline]
-    pub(super) fn set_arrival(&mut self, arrival: Option<Clock>) {
-        if let Algorithm::Bbr(bbr) = &mut self.controller {
-            bbr.set_arrival(arrival);
-        }
-    }
-
     /// Records an ACK-only packet, and how many such packets are missing just before it.
     pub(super) fn on_ack_packet(&mut self, missing: Option<u64>) {
         self.controller.on_ack_packet(missing);
@@ -311,7 +305,7 @@ impl Control {
             self.usage.on_acked(newest, ack.next, delivered_before);
             cwnd_limited = self.usage.was_full_since(newest);
         }
-        self.controller.on_ack(&AckSample {
+        let sample = AckSample {
             now,
             newly_acked: ack.acked,
             growth: ack.growth,
@@ -326,7 +320,8 @@ impl Control {
             min_rtt: or_initial(min_rtt),
             rate,
             cwnd_limited,
-        });
+        };
+        self.controller.on_stamped_ack(&sample, ack.arrival);
         let is_revised = match (cwnd_limited, ack.newest) {
             (true, Some((_, sent))) => self.reconsider_on_ack(now, sent, rtt),
             _ => false,

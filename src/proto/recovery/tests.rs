@@ -100,8 +100,12 @@ impl Script {
         let ranges = ranges
             .iter()
             .map(|range| number(*range.start())..=number(*range.end()));
+        let report = AckReport {
+            delay,
+            ..AckReport::default()
+        };
         self.recovery
-            .on_ack(now, ranges, delay, None, &mut self.out)
+            .on_ack(now, ranges, report, &mut self.out)
             .unwrap();
         self.check();
     }
@@ -256,7 +260,7 @@ fn ack_of_never_sent_packet_is_rejected_without_effect() {
             .map(|range| number(*range.start())..=number(*range.end()));
         let result = script
             .recovery
-            .on_ack(at(100), ranges, Duration::ZERO, None, &mut out);
+            .on_ack(at(100), ranges, AckReport::default(), &mut out);
         assert_eq!(result, Err(AckOfUnsent));
         assert!(out.acked.is_empty() && out.lost.is_empty());
         assert_eq!(script.recovery.snapshot(), before);

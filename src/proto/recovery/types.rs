@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::EcnState;
 use crate::time::Time;
-use crate::wire::{Offset, PacketNumber, range_len};
+use crate::wire::{Clock, EcnCounts, Offset, PacketNumber, range_len};
 
 /// What a packet carried. This determines what its ACK confirms, and what to retransmit if it is
 /// lost.
@@ -71,6 +71,17 @@ impl SentPacket {
             ..self
         }
     }
+}
+
+/// What an ACK block reports besides its ranges.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct AckReport {
+    /// How long the peer has held the ACK of the largest packet.
+    pub delay: Duration,
+    /// The peer's ECN counts, if it has sent any.
+    pub counts: Option<EcnCounts>,
+    /// The peer's clock when the largest packet arrived.
+    pub arrival: Option<Clock>,
 }
 
 /// The effects of an ACK or a timeout on the stream.

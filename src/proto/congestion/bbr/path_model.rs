@@ -76,11 +76,6 @@ impl PathModel {
         }
     }
 
-    /// Sets the peer's timestamp for the next ACK.
-    pub(super) fn set_arrival(&mut self, arrival: Option<Clock>) {
-        self.reverse_queue.arrival = arrival;
-    }
-
     /// Records an ACK-only packet, and how many such packets are missing just before it.
     pub(super) fn on_ack_packet(&mut self, missing: Option<u64>) {
         self.random_loss.acks.on_packet(missing);
@@ -111,10 +106,13 @@ impl PathModel {
     }
 
     /// Adds the random loss to a sample's rate, and removes the delay of the ACK from its RTTs.
-    pub(super) fn correct(&mut self, rs: &mut Rs) {
+    /// `arrival` is the peer's timestamp in the ACK.
+    pub(super) fn correct(&mut self, rs: &mut Rs, arrival: Option<Clock>) {
         rs.rate = self.random_loss.gross_rate(rs);
         let queue = &mut self.reverse_queue;
-        rs.rtt = rs.rtt.map(|it| queue.correct(rs.now, it, rs.lowest_rtt));
+        rs.rtt = rs
+            .rtt
+            .map(|it| queue.correct(rs.now, arrival, it, rs.lowest_rtt));
         rs.srtt -= queue.delay().min(rs.srtt.saturating_sub(rs.lowest_rtt));
         self.queue_depth = QueueDepth::of(rs.srtt, rs.lowest_rtt);
     }

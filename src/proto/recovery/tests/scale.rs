@@ -51,7 +51,7 @@ fn counters_stay_exact_after_ten_terabytes() {
         };
         let ack = |ranges: Vec<_>, recovery: &mut Recovery, outcome: &mut Outcome| {
             recovery
-                .on_ack(now, ranges.into_iter(), Duration::ZERO, None, outcome)
+                .on_ack(now, ranges.into_iter(), AckReport::default(), outcome)
                 .unwrap();
         };
         ack(ranges, &mut recovery, &mut outcome);

@@ -102,9 +102,16 @@ impl Side {
                     let counts = Some(self.marks);
                     let ranges = std::iter::once(range);
                     // Both sides reject an ACK of a skipped number in the same way.
-                    let _ = self
-                        .recovery
-                        .on_ack(self.now, ranges, ms(1), counts, &mut out);
+                    let _ = self.recovery.on_ack(
+                        self.now,
+                        ranges,
+                        AckReport {
+                            delay: ms(1),
+                            counts,
+                            arrival: None,
+                        },
+                        &mut out,
+                    );
                 }
             }
             Op::Deadline => {

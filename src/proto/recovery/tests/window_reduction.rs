@@ -194,7 +194,7 @@ fn take(
         .rev()
         .map(|&n| number(n)..=number(n))
         .collect();
-    recovery.on_ack(now, ranges.into_iter(), Duration::ZERO, None, out)
+    recovery.on_ack(now, ranges.into_iter(), AckReport::default(), out)
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn ack_of_deliberately_unused_packet_number_is_rejected() {
     assert!((6..=27).contains(&skipped[0]));
     let before = recovery.snapshot();
     let all = number(0)..=number(*sent.last().unwrap());
-    let invalid = recovery.on_ack(at(50), [all].into_iter(), Duration::ZERO, None, &mut out);
+    let invalid = recovery.on_ack(at(50), [all].into_iter(), AckReport::default(), &mut out);
     assert_eq!(invalid, Err(AckOfUnsent));
     assert_eq!(recovery.snapshot(), before);
     assert!(!recovery.is_outstanding(number(skipped[0])));
@@ -224,7 +224,7 @@ fn ack_of_deliberately_unused_packet_number_is_rejected() {
     );
     assert_eq!(recovery.deadline(), None);
     let late = number(skipped[0])..=number(skipped[0]);
-    let invalid = recovery.on_ack(at(150), [late].into_iter(), Duration::ZERO, None, &mut out);
+    let invalid = recovery.on_ack(at(150), [late].into_iter(), AckReport::default(), &mut out);
     assert_eq!(
         invalid,
         Err(AckOfUnsent),

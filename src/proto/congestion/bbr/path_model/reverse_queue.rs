@@ -25,8 +25,6 @@ const PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ReverseQueue {
-    /// The peer's clock in the ACK that is being handled.
-    pub(super) arrival: Option<Clock>,
     /// The previous ACK's time on the way back, plus the offset of the clocks.
     way_back: Option<i32>,
     /// When the last ACK with a timestamp arrived.
@@ -41,8 +39,15 @@ pub(super) struct ReverseQueue {
 
 impl ReverseQueue {
     /// Estimates how long this ACK was queued on the return path, and returns `rtt` less that time.
-    pub(super) fn correct(&mut self, now: Time, rtt: Duration, min_rtt: Duration) -> Duration {
-        let way_back = self.arrival.map(|it| Clock::at(now).micros_since(it));
+    /// `arrival` is the peer's clock in the ACK.
+    pub(super) fn correct(
+        &mut self,
+        now: Time,
+        arrival: Option<Clock>,
+        rtt: Duration,
+        min_rtt: Duration,
+    ) -> Duration {
+        let way_back = arrival.map(|it| Clock::at(now).micros_since(it));
         let before = way_back.and_then(|it| self.way_back.replace(it));
         let change = way_back
             .zip(before)
@@ -88,9 +93,9 @@ mod tests {
         [out, back]: [u64; 2],
         clock: impl Fn(u64) -> u64,
     ) -> u128 {
-        queue.arrival = Some(Clock::at(Time::from_micros(clock(at + out))));
+        let arrival = Some(Clock::at(Time::from_micros(clock(at + out))));
         let rtt = MIN_RTT + Duration::from_millis(out + back);
-        (queue.correct(Time::from_millis(at) + rtt, rtt, MIN_RTT) - MIN_RTT).as_millis()
+        (queue.correct(Time::from_millis(at) + rtt, arrival, rtt, MIN_RTT) - MIN_RTT).as_millis()
     }
 
     /// The clocks wrap around in these two hours. Each queue is empty once in ten seconds.
@@ -129,8 +134,7 @@ mod tests {
     fn clock_that_stopped_during_a_pause_is_still_used() {
         let mut queue = ReverseQueue::default();
         seen(&mut queue, 0, [0, 0], |it| it * 1_000);
-        queue.arrival = None;
-        queue.correct(Time::from_millis(59_900), MIN_RTT, MIN_RTT);
+        queue.correct(Time::from_millis(59_900), None, MIN_RTT, MIN_RTT);
         let after_sleep = |it| (it - 59_000) * 1_000;
         seen(&mut queue, 60_000, [0, 0], after_sleep);
         assert_eq!(seen(&mut queue, 60_100, [10, 200], after_sleep), 10);
@@ -140,7 +144,7 @@ mod tests {
     fn peer_without_timestamps_leaves_the_rtt_unchanged() {
         let rtt = MIN_RTT * 3;
         assert_eq!(
-            ReverseQueue::default().correct(Time::ZERO, rtt, MIN_RTT),
+            ReverseQueue::default().correct(Time::ZERO, None, rtt, MIN_RTT),
             rtt
         );
     }
