@@ -87,7 +87,7 @@ impl Bbr {
             if self.probe_rtt.round_done {
                 self.check_probe_rtt_done(rs.now, rs.total);
             }
-        } else if rs.inflight <= self.probe_rtt_cwnd().saturating_add(self.burst_allowance) {
+        } else if rs.inflight <= self.probe_rtt_cwnd().saturating_add(self.burst_allowance()) {
             self.probe_rtt.done_stamp = Some(rs.now + PROBE_RTT_DURATION);
             self.probe_rtt.round_done = false;
             self.rounds.begin(rs.total);
@@ -118,11 +118,8 @@ impl Bbr {
     /// Returns the window during ProbeRTT (`ProbeRTTCwnd`).
     pub(super) fn probe_rtt_cwnd(&self) -> u64 {
         // The draft uses the model's current bandwidth.
-        let bw = match self.by_the_draft {
-            true => self.bw,
-            false => self.probe_rtt.bw,
-        };
-        percent(self.least_bdp(bw), PROBE_RTT_CWND_GAIN).max(self.min_pipe_cwnd())
+        let bdp = self.least_bdp(self.probe_rtt.bw);
+        percent(bdp, PROBE_RTT_CWND_GAIN).max(self.min_pipe_cwnd())
     }
 
     /// Returns the bandwidth that sizes the ProbeRTT window. It is the latest delivery rate if that

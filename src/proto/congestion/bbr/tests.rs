@@ -2,7 +2,6 @@ mod capacity;
 mod draft;
 mod head_start;
 mod limits;
-mod queue_bound;
 mod regressions;
 mod simulator;
 
@@ -29,15 +28,6 @@ fn default_path() -> Path {
 /// Returns a flow that has run until Cruise, and then on until `state`.
 fn flow_in(state: State, path: Path) -> Flow {
     let mut flow = Flow::new(path);
-    flow.run_until(State::ProbeBwCruise, secs(60));
-    flow.run_until(state, secs(60));
-    flow
-}
-
-/// Like `flow_in`, but without the deviations from the draft.
-fn draft_flow_in(state: State, path: Path) -> Flow {
-    let mut flow = Flow::new(path);
-    flow.bbr = Bbr::by_the_draft(Setup::new(1_200));
     flow.run_until(State::ProbeBwCruise, secs(60));
     flow.run_until(state, secs(60));
     flow

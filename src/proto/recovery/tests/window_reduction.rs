@@ -19,7 +19,11 @@ fn spurious_loss_restores_cwnd_and_widens_reordering_window() {
     assert_eq!(script.cwnd(), 16_000);
     assert_eq!(script.recovery.snapshot().ssthresh, u64::MAX);
     assert_eq!(
-        script.recovery.reordering.window(script.recovery.rtt()),
+        script
+            .recovery
+            .control
+            .reordering()
+            .window(script.recovery.rtt()),
         ms(50)
     );
     // The packet threshold no longer applies.
@@ -149,7 +153,7 @@ fn bytes_in_flight_equal_cwnd_when_prr_ends() {
         script.send(at(110), 1);
     }
     assert_eq!(script.recovery.snapshot().bytes_in_flight, script.cwnd());
-    assert!(script.recovery.reduction.is_none());
+    assert!(!script.recovery.control.is_reducing());
 }
 
 #[test]
@@ -159,7 +163,7 @@ fn prr_is_not_used_after_pto() {
     script.send(at(400), 2);
     script.ack(at(500), &[10..=10]);
     assert_eq!(script.lost().len(), 10);
-    assert!(script.recovery.reduction.is_none());
+    assert!(!script.recovery.control.is_reducing());
     // The window is half of the twelve packets that were in flight. One packet is still in flight.
     assert_eq!(script.recovery.cwnd_room(), 7_200 - 1_200);
 }
@@ -190,7 +194,7 @@ fn take(
         .rev()
         .map(|&n| number(n)..=number(n))
         .collect();
-    recovery.on_ack(now, ranges.into_iter(), Duration::ZERO, None, out)
+    recovery.on_ack(now, ranges.into_iter(), AckReport::default(), out)
 }
 
 #[test]
@@ -207,7 +211,7 @@ fn ack_of_deliberately_unused_packet_number_is_rejected() {
     assert!((6..=27).contains(&skipped[0]));
     let before = recovery.snapshot();
     let all = number(0)..=number(*sent.last().unwrap());
-    let invalid = recovery.on_ack(at(50), [all].into_iter(), Duration::ZERO, None, &mut out);
+    let invalid = recovery.on_ack(at(50), [all].into_iter(), AckReport::default(), &mut out);
     assert_eq!(invalid, Err(AckOfUnsent));
     assert_eq!(recovery.snapshot(), before);
     assert!(!recovery.is_outstanding(number(skipped[0])));
@@ -220,7 +224,7 @@ fn ack_of_deliberately_unused_packet_number_is_rejected() {
     );
     assert_eq!(recovery.deadline(), None);
     let late = number(skipped[0])..=number(skipped[0]);
-    let invalid = recovery.on_ack(at(150), [late].into_iter(), Duration::ZERO, None, &mut out);
+    let invalid = recovery.on_ack(at(150), [late].into_iter(), AckReport::default(), &mut out);
     assert_eq!(
         invalid,
         Err(AckOfUnsent),
@@ -299,13 +303,13 @@ fn prr_ends_when_nothing_is_in_flight() {
     script.ack(at(100), &[1..=3]);
     script.ack(at(110), &[9..=9, 1..=3]);
     assert_eq!(script.lost(), [4, 5, 6]);
-    assert!(script.recovery.reduction.is_some());
+    assert!(script.recovery.control.is_reducing());
     let (due, why) = script.deadline().unwrap();
     assert_eq!(why, Timer::Loss);
     script.timeout(due);
     assert_eq!(script.lost(), [7, 8]);
     assert_eq!(script.recovery.bytes_in_flight(), 0);
-    assert!(script.recovery.reduction.is_none());
+    assert!(!script.recovery.control.is_reducing());
     assert_eq!(script.recovery.cwnd_room(), script.cwnd());
 }
 
