@@ -50,12 +50,12 @@ use crate::handshake::{CachedPath, Handshake, Local, Parameters, PathMetrics};
 use crate::keys::Keys;
 use crate::random::Random;
 use crate::reach::Reach;
-use crate::recovery::{Outcome, Recovery, SharedPeer};
+use crate::recovery::{Recovery, SharedPeer};
 use crate::stream::budget::Account;
 use crate::stream::{Receiver, Sender};
 use crate::time::{Deadline, Time, Timer};
 use crate::timers::Timers;
-use crate::wire::{ConnectionId, Ecn, PacketNumber, Window};
+use crate::wire::{ConnectionId, PacketNumber, Window};
 
 use ack::Acks;
 use ack::imm::Imm;
@@ -76,11 +76,11 @@ pub use crate::reach::{
 pub use crate::recovery::EcnState;
 pub use crate::stream::budget::Budget;
 pub use application::{ReadError, WriteError};
-pub use carriers::CarrierUse;
 pub use close::Linger;
 pub use datagrams::DatagramError;
 pub use event::Readiness;
 pub use event::{CloseRecord, LastAck};
+pub(crate) use inbound::Ingress;
 pub use memory::stall::Eviction;
 pub use packed::Packed;
 pub use receive_limit::Inflow;
@@ -171,16 +171,8 @@ enum Phase {
 #[repr(C)] // Keeps the fields that every packet needs in adjacent cache lines.
 pub struct Connection {
     phase: Phase,
-    /// The carrier that [`Connection::receive_on`] has named for the packets being handled.
-    #[serde(skip)]
-    arrival: Carrier,
-    /// The carrier for the last batch.
-    #[serde(skip)]
-    departure: Carrier,
     /// Both sides report ECN counts in their ACK blocks.
     counts_marks: bool,
-    /// The ECN codepoint of the batch that is being built.
-    mark: Option<Ecn>,
     /// The number of ack-eliciting packets still to send after a probe timeout.
     probes_due: u8,
     ending: Ending,
@@ -200,9 +192,6 @@ pub struct Connection {
     peer: Option<Peer>,
     reach: Reach,
     mtu: Mtu,
-    /// The first packet number of the last batch of packets given to the driver, kept to undo that
-    /// batch if sending it fails.
-    batch_from: PacketNumber,
     sender: Sender,
     receiver: Receiver,
     datagrams: Datagrams,
@@ -212,9 +201,6 @@ pub struct Connection {
     /// Detects a stall: buffered data that is not being read or acknowledged.
     stall: StallState,
     recovery: Recovery,
-    /// A reusable buffer for the results of loss detection. It is empty between calls.
-    #[serde(skip)]
-    outcome: Outcome,
     acks: Acks,
     timers: Timers,
     limits: Limits,
@@ -327,8 +313,6 @@ impl Connection {
             peer: None,
             remote,
             reach: Reach::new(now, remote, local_ip, &config),
-            arrival: Carrier::Socket,
-            departure: Carrier::Socket,
             sender: Sender::new(&config),
             receiver: Receiver::new(now, &config),
             datagrams: Datagrams::default(),
@@ -338,8 +322,6 @@ impl Connection {
             ending: Ending::default(),
             recovery: new_recovery(local_first, &config, mtu.size(), seed),
             mtu,
-            batch_from: local_first,
-            outcome: Outcome::default(),
             acks: Acks::new(PacketNumber::new(1), config.max_ack_delay()),
             timers: Timers::default(),
             limits: Limits::default(),
@@ -347,7 +329,6 @@ impl Connection {
             unsent_acks: 0,
             imm: Imm::default(),
             counts_marks: false,
-            mark: None,
             pending: Pending::default(),
             counters: Counters::default(),
             config,

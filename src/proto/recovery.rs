@@ -76,6 +76,9 @@ pub(crate) struct Recovery {
     /// What the parts above need to roll back the last batch.
     #[serde(skip)]
     pending: Option<Box<PendingBatch>>,
+    /// The buffers that [`Recovery::lend_outcome`] reuses.
+    #[serde(skip)]
+    spare_outcome: Option<Box<Outcome>>,
     /// The connection's trace log. Other modules also record their events here, so that all events
     /// stay in order.
     #[serde(skip)]
@@ -94,6 +97,7 @@ impl Recovery {
             ecn: EcnValidation::default(),
             sharing: Sharing::default(),
             pending: None,
+            spare_outcome: None,
             log: Log::default(),
         }
     }

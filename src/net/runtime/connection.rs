@@ -284,7 +284,7 @@ impl SharedConnection {
             && self.udp().has_lost_address()
             && self.udp().reopen(now, &self.context.registry)
         {
-            state.connection().handle_moved(now, usize::MAX);
+            state.connection().handle_moved(now);
         }
     }
 

@@ -7,7 +7,7 @@ use crate::config::TcpMode;
 use crate::handshake::Handshake;
 use crate::reach::{Carrier, Carriers, LinkAction, LinkError, LinkId, LinkState};
 use crate::time::Time;
-use crate::wire::{Batch, Transmit, Transport};
+use crate::wire::{Batch, PacketNumber, Transmit, Transport};
 
 impl Connection {
     /// Returns the transport in use.
@@ -16,17 +16,13 @@ impl Connection {
         self.reach.routing.route().transport
     }
 
-    /// Returns the carrier in use, and the one for the last batch of
-    /// [`Connection::poll_transmit`].
+    /// Returns the carrier of the route in use.
     #[inline]
-    pub fn carriers(&self) -> CarrierUse {
-        CarrierUse {
-            in_use: self.reach.routing.carrier(),
-            batch: self.departure,
-        }
+    pub fn carrier(&self) -> Carrier {
+        self.reach.routing.carrier()
     }
 
-    /// Handles packets from a carrier, which `deliver` passes in as usual. Returns true if that has
+    /// Handles packets from a carrier, which `deliver` passes in. Returns true if that has
     /// moved the connection there. After a move to the spare socket, the driver must exchange it
     /// with the connection's socket.
     pub(crate) fn receive_on(&mut self, carrier: Carrier, deliver: impl FnOnce(&mut Self)) -> bool {
@@ -34,9 +30,7 @@ impl Connection {
             return false;
         }
         let was_candidate = self.reach.routing.is_candidate(carrier);
-        self.arrival = carrier;
         deliver(self);
-        self.arrival = Carrier::Socket;
         match carrier {
             Carrier::Spare => was_candidate && !self.reach.routing.is_candidate(carrier),
             _ => was_candidate && self.reach.routing.carrier() == carrier,
@@ -53,24 +47,29 @@ impl Connection {
     /// Handles a change of this side's address, and with it the path (docs/spec/WIRE.md, "Address
     /// changes").
     ///
-    /// `sent` is how many datagrams of the last [`Connection::poll_transmit`] were sent, or
-    /// `usize::MAX` for all. The others count as never sent, and their data is queued again. The
-    /// driver should continue polling: if no data is queued, a PROBE shows the peer the new
-    /// address. During the handshake, this call does nothing, because the handshake's timers
-    /// retransmit what is needed.
-    pub fn handle_moved(&mut self, now: Time, sent: usize) {
+    /// If no data is queued, a PROBE shows the peer the new address. During the handshake, this call
+    /// does nothing, because the handshake's timers retransmit what is needed.
+    pub fn handle_moved(&mut self, now: Time) {
         self.advance(now);
         if self.phase != Phase::Open {
             return;
         }
-        self.unsend_batch(sent);
         self.recovery.share_move(now);
         self.reset_path_state();
         self.reach.request_probe();
         self.close_if_finished(now);
     }
 
-    /// Turns failover on. Each flush must then start with [`Connection::poll_trial`].
+    /// Like [`Connection::handle_moved`], when the packets from `unsent` on could not be sent. Their
+    /// data is queued again.
+    pub(crate) fn on_moved_in_batch(&mut self, now: Time, unsent: PacketNumber) {
+        if self.phase == Phase::Open {
+            self.unsend(unsent);
+        }
+        self.handle_moved(now);
+    }
+
+    /// Turns failover on. The driver must then provide [`Sockets::spares`](crate::drive::Sockets::spares).
     pub fn enable_failover(&mut self) {
         self.reach.routing.enable_failover();
     }
@@ -116,7 +115,7 @@ impl Connection {
     /// Lets the connection use TCP as its configuration allows. Call it before any other input.
     /// `transport` is that of the packet from which a server accepted the connection.
     ///
-    /// Each flush must then call [`Connection::poll_links`] and [`Connection::set_link_state`].
+    /// The driver must then provide the links of [`Sockets`](crate::drive::Sockets).
     pub fn enable_tcp(&mut self, transport: Transport) {
         let first = match self.config.tcp() {
             _ if self.handshake_is(Handshake::is_simultaneous) => return,
@@ -170,13 +169,4 @@ impl Connection {
     pub fn first_link_addr(&self) -> Option<SocketAddr> {
         self.reach.routing.first_link_addr()
     }
-}
-
-/// The carriers that a connection sends on.
-#[derive(Clone, Copy, Debug)]
-pub struct CarrierUse {
-    /// The carrier of the route in use.
-    pub in_use: Carrier,
-    /// The carrier for the last batch, which may test another route.
-    pub batch: Carrier,
 }

@@ -1,11 +1,10 @@
 //! Closes a connection: after both FINs, by a reset from either side, when the peer no longer knows
 //! the connection, or when the application drops it (docs/spec/WIRE.md, sections 7 to 11).
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::ending::FinOrder;
-use super::{Absence, CloseRecord, Connection, LastAck, Phase};
+use super::{Absence, CloseRecord, Connection, Ingress, LastAck, Phase};
 use crate::error::{CloseReason, ResetCode, TlsAlert};
 use crate::limits::{FIN_WAIT_2_LIFE, RST_AHEAD_MAX};
 use crate::stream::{SendHalf, Truncation};
@@ -55,12 +54,12 @@ impl Connection {
     }
 
     /// Handles an UNKNOWN packet, with which the peer reports that it has no such connection.
-    pub(super) fn on_unknown(&mut self, from: SocketAddr, pn: TruncatedNumber) {
+    pub(super) fn on_unknown(&mut self, ingress: Ingress<'_>, pn: TruncatedNumber) {
         if self.phase == Phase::Open {
-            let (via, quoted) = (self.arrival, self.recovery.outstanding(pn));
+            let quoted = self.recovery.outstanding(pn);
             let sent_at = quoted.map(|it| self.recovery.sent_at(it));
             self.with_reach(self.latest, |reach, cx| {
-                reach.on_unknown(via, from, quoted, cx)
+                reach.on_unknown(ingress.via, ingress.meta.from, quoted, cx)
             });
             if let Some(sent_at) = sent_at {
                 self.reach.withhold_late_report(self.latest, sent_at);

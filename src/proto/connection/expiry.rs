@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::connection::{Connection, Phase};
 use crate::limits::BACKOFF_MAX;
 use crate::reach::{ProbeReason, Reach};
-use crate::recovery::{Outcome, Wait};
+use crate::recovery::Wait;
 use crate::time::{Deadline, Time, Timer};
 
 /// The idle time after which buffers are freed. It is long compared with any usual RTT.
@@ -121,9 +121,10 @@ impl Connection {
         if self.recovery.is_small_probe_next() && !self.has_tls_handshake() {
             self.reach.request_probe();
         }
-        self.recovery.on_timeout(now, &mut self.outcome);
-        let probes = self.outcome.probes;
-        self.apply_recovery_outcome();
+        let probes = self.with_recovery(|recovery, outcome| {
+            recovery.on_timeout(now, outcome);
+            outcome.probes
+        });
         if probes > 0 {
             self.mtu.on_timeout(self.recovery.next_number());
             let is_first = self.recovery.pto_count() == 1;
@@ -189,7 +190,6 @@ impl Connection {
         self.receiver.shrink();
         (self.fec.schedule, self.fec.restorer) = (None, None);
         self.recovery.rest();
-        self.outcome = Outcome::default();
         self.account.trim(self.memory());
     }
 

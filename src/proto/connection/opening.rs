@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::ack::Acks;
 use super::mtu::Mtu;
-use super::{Connection, Peer, Phase};
+use super::{Connection, Ingress, Peer, Phase};
 use crate::error::ResetCode;
 use crate::fec::Codes;
 use crate::handshake::{Action, Answer, Context, Established, FragmentSet, Handshake};
 use crate::limits::DEFAULT_ACK_DELAY;
 use crate::time::Time;
-use crate::wire::{Body, Meta, Options, Packet, Window};
+use crate::wire::{Body, Options, Packet, Window};
 
 /// The cap on the peer's MAX_ACK_DELAY, so that a peer cannot stretch this side's timers.
 const ACK_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ impl Connection {
     pub(super) fn on_handshake_packet(
         &mut self,
         now: Time,
-        meta: &Meta,
+        ingress: Ingress<'_>,
         packet: &Packet<'_>,
         len: usize,
     ) {
@@ -103,10 +103,11 @@ impl Connection {
         };
         let from = match answer {
             Answer::SynAck { .. } => self.remote,
-            Answer::Fragment { .. } => meta.from,
+            Answer::Fragment { .. } => ingress.meta.from,
         };
-        let via = self.arrival;
-        self.with_reach(now, |reach, cx| reach.on_handshake_packet(via, from, cx));
+        self.with_reach(now, |reach, cx| {
+            reach.on_handshake_packet(ingress.via, from, cx)
+        });
         self.with_handshake(now, |it, cx| it.on_answer(answer, cx));
     }
 

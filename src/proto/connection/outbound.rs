@@ -22,10 +22,10 @@ use header::WithAck;
 use plan::Plan;
 
 use crate::limits::{DATAGRAM_FLOOR, DATAGRAM_MIN};
-use crate::reach::{Action, ProbeReason, late_data};
+use crate::reach::{Action, Carrier, ProbeReason, late_data};
 use crate::recovery::{Admission, Contents, Limit, SentPacket};
 use crate::time::{Time, Timer};
-use crate::wire::{Batch, Ecn, Flags, Kind, Transmit, len_u64};
+use crate::wire::{Batch, Ecn, Flags, Kind, PacketNumber, Transmit, len_u64};
 
 /// The size of an encrypted ACK: the base header, an ACK block with ECN counts, and a tag.
 const SEALED_ACK_BYTES: usize = 32 + 28 + 12 + 16;
@@ -33,9 +33,23 @@ const SEALED_ACK_BYTES: usize = 32 + 28 + 12 + 16;
 /// Later timeouts send no data, because their waits no longer double.
 const DATA_TIMEOUTS_MAX: u32 = 5;
 
+/// Where a batch goes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Departure {
+    pub to: Transmit,
+    pub carrier: Carrier,
+}
+
 impl Connection {
+    /// Returns the number of the next packet. If a batch cannot be sent, its packets from some number
+    /// on are taken back.
+    #[inline]
+    pub(crate) fn next_number(&self) -> PacketNumber {
+        self.recovery.next_number()
+    }
+
     /// Fills an empty batch for one destination, without encrypting it.
-    pub(crate) fn fill_batch(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+    pub(crate) fn fill_batch(&mut self, now: Time, batch: &mut Batch) -> Option<Departure> {
         let probes = self.probes_due;
         self.begin_batch(now);
         batch.set_wants_seal(self.is_secure());
@@ -52,8 +66,16 @@ impl Connection {
         }
         self.settle_memory();
         match unbatched {
-            None if is_sending => Some(self.reach.routing.route().transmit(self.mark)),
+            None if is_sending => Some(self.on_route_in_use(batch)),
             unbatched => unbatched,
+        }
+    }
+
+    #[inline(always)]
+    fn on_route_in_use(&self, batch: &Batch) -> Departure {
+        Departure {
+            to: self.reach.routing.route().transmit(batch.ecn()),
+            carrier: self.reach.routing.carrier(),
         }
     }
 
@@ -80,25 +102,22 @@ impl Connection {
             self.apply(now, Action::ForgetFlight);
             self.recovery.reset_backoff();
         }
-        self.mark = None;
-        self.batch_from = self.recovery.next_number();
         self.recovery.begin_batch(now);
         if self.recovery.may_share_pacer() {
             self.recovery.begin_shared_batch(now, self.ready_bytes());
         }
-        self.departure = self.reach.routing.carrier();
     }
 
     /// Builds a packet of the handshake, a RST, or a packet that tests a path.
     #[inline(never)]
-    fn poll_unbatched(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+    fn poll_unbatched(&mut self, now: Time, batch: &mut Batch) -> Option<Departure> {
         if !self.may_send_unbatched() {
             return self.poll_mtu_probe(now, batch);
         }
         let clear = self.poll_handshake(now, batch);
         batch.set_wants_seal(self.is_secure() && clear.is_none());
         clear
-            .or_else(|| self.poll_reset(now, batch))
+            .or_else(|| self.poll_reset(batch))
             .or_else(|| self.poll_path(now, batch))
             .or_else(|| self.poll_route_test(now, batch))
             .or_else(|| self.poll_mtu_probe(now, batch))
@@ -202,10 +221,10 @@ impl Connection {
         while let Some(plan) = self.next_plan(now, batch) {
             let mark = self.mark_for(plan);
             // All datagrams of a batch share one ECN codepoint.
-            if mark != self.mark && !batch.is_empty() {
+            if mark != batch.ecn() && !batch.is_empty() {
                 break;
             }
-            self.mark = mark;
+            batch.set_ecn(mark);
             if !self.build(now, plan, batch) {
                 break;
             }
@@ -379,7 +398,7 @@ impl Connection {
             path_probe: reason == ProbeReason::Idle,
             ..Contents::default()
         };
-        self.on_numbered_sent(now, len, true, contents);
+        self.on_numbered_sent(now, batch, len, true, contents);
         if with_ack {
             self.acks.on_reported();
         }
@@ -426,7 +445,14 @@ impl Connection {
     /// Records a sent numbered packet for loss detection, the timers and the anti-amplification
     /// limit.
     #[inline(always)]
-    fn on_numbered_sent(&mut self, now: Time, len: usize, imm: bool, contents: Contents) {
+    fn on_numbered_sent(
+        &mut self,
+        now: Time,
+        batch: &Batch,
+        len: usize,
+        imm: bool,
+        contents: Contents,
+    ) {
         // Restart the user timeout only if no earlier data awaits an ACK. Checking for packets in
         // flight is not enough: when the peer's port changes, no packet counts as in flight any
         // more, but the data stays unacknowledged. A peer could then postpone the timeout by
@@ -449,7 +475,7 @@ impl Connection {
                 size,
                 imm,
                 contents: Contents {
-                    marked: self.mark.is_some(),
+                    marked: batch.ecn().is_some(),
                     ..contents
                 },
             },

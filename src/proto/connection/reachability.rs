@@ -102,14 +102,12 @@ impl Connection {
         match action {
             Action::Rebound => {
                 self.mtu.on_rebound();
-                self.recovery.on_rebound(now, &mut self.outcome);
-                self.apply_recovery_outcome();
+                self.with_recovery(|recovery, outcome| recovery.on_rebound(now, outcome));
             }
             Action::Moved(rtt) => {
                 // The latest ACKs went to the old address.
                 self.acks.schedule_now();
-                self.recovery.abandon_flight(now, &mut self.outcome);
-                self.apply_recovery_outcome();
+                self.with_recovery(|recovery, outcome| recovery.abandon_flight(now, outcome));
                 self.reset_path_state();
                 if let Some(rtt) = rtt {
                     self.recovery.on_handshake_rtt(rtt);
@@ -128,9 +126,8 @@ impl Connection {
             }
             Action::Retransmit => self.probes_due = self.probes_due.max(1),
             Action::ForgetFlight => {
-                self.recovery.forget_probes(now, &mut self.outcome);
                 self.mtu.on_rebound();
-                self.apply_recovery_outcome();
+                self.with_recovery(|recovery, outcome| recovery.forget_probes(now, outcome));
             }
             Action::RestartCongestion => self.recovery.restart_after_outage(self.mtu.size()),
             Action::Fail(reason) => self.fail(self.reach.explain(reason)),

@@ -3,13 +3,13 @@
 //! Invariant: once the peer is authenticated, only packets that [`Connection::open_sealed`] has
 //! accepted reach the transport, and only sealed (encrypted) packets are sent.
 
-use super::{Connection, Phase};
+use super::{Connection, Ingress, Phase};
 use crate::crypto::{PeerKey, TAG_BYTES, TlsInfo};
 use crate::error::{CloseReason, SecureError, TlsAlert};
 use crate::handshake::{Handshake, TlsPacket};
 use crate::keys::Refusal;
 use crate::time::Time;
-use crate::wire::{self, BASE_LEN, Batch, Body, Meta, Packet, PacketRun};
+use crate::wire::{self, BASE_LEN, Batch, Body, Packet, PacketRun};
 
 impl Connection {
     /// Returns whether the connection is configured for secure mode.
@@ -54,7 +54,7 @@ impl Connection {
     pub(crate) fn handle_opened(
         &mut self,
         now: Time,
-        meta: &Meta,
+        ingress: Ingress<'_>,
         mut datagrams: &[u8],
         stride: usize,
     ) {
@@ -65,22 +65,22 @@ impl Connection {
             let (first, rest) = datagrams.split_at(stride.clamp(1, datagrams.len()));
             datagrams = rest;
             if let Some(packet) = &wire::decode_data(first) {
-                self.process_opened(now, meta, packet, first.len());
+                self.process_opened(now, ingress, packet, first.len());
             } else if let Ok(packet) = &wire::decode(first) {
-                self.process_opened(now, meta, packet, first.len());
+                self.process_opened(now, ingress, packet, first.len());
             }
             if rest.is_empty() {
                 break;
             }
             if let Some(packets) = PacketRun::after_decrypted(first, rest) {
-                self.process_packet_run(now, meta, &packets);
+                self.process_packet_run(now, ingress, &packets);
                 datagrams = &rest[packets.bytes().len()..];
             }
         }
     }
 
     #[inline(always)]
-    fn process_opened(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
+    fn process_opened(&mut self, now: Time, ingress: Ingress<'_>, packet: &Packet<'_>, len: usize) {
         if let Some(keys) = &mut self.keys {
             keys.on_ack(|| {
                 let (block, sent) = (packet.ack.as_ref()?, self.recovery.next_number().prev());
@@ -88,19 +88,25 @@ impl Connection {
                 (largest <= sent).then_some(largest)
             });
         }
-        self.process_packet(now, meta, packet, len);
+        self.process_packet(now, ingress, packet, len);
     }
 
     /// Handles an unencrypted packet.
     #[inline(never)]
-    pub(super) fn on_unsealed(&mut self, now: Time, meta: &Meta, packet: &Packet<'_>, len: usize) {
+    pub(super) fn on_unsealed(
+        &mut self,
+        now: Time,
+        ingress: Ingress<'_>,
+        packet: &Packet<'_>,
+        len: usize,
+    ) {
         self.advance(now);
         match (self.phase, &packet.body) {
             (Phase::Closed, _) => {}
             (Phase::Opening, body) if self.handshake_is(|it| it.is_of_syn_exchange(body)) => {
-                self.process_packet(now, meta, packet, len);
+                self.process_packet(now, ingress, packet, len);
             }
-            (Phase::Opening, _) => self.on_handshake_packet(now, meta, packet, len),
+            (Phase::Opening, _) => self.on_handshake_packet(now, ingress, packet, len),
             (Phase::Open, &Body::Dgram { id, payload }) if TlsPacket::of(id).is_some() => {
                 if TlsPacket::of(id) == Some(TlsPacket::Fragment) {
                     self.counters.packets_duplicate += 1;
@@ -108,7 +114,7 @@ impl Connection {
                 self.with_handshake(now, |it, cx| it.on_fragment(id, payload, cx));
             }
             (Phase::Open, Body::Syn(_) | Body::SynAck(_)) => self.counters.packets_duplicate += 1,
-            (Phase::Open, Body::Unknown) => self.on_unknown(meta.from, packet.pn),
+            (Phase::Open, Body::Unknown) => self.on_unknown(ingress, packet.pn),
             (Phase::Open, _) => self.counters.packets_rejected += 1,
         }
     }

@@ -35,6 +35,11 @@ fn cid(bits: u64) -> ConnectionId {
     ConnectionId::new(bits).expect("not 0")
 }
 
+fn on_socket(meta: &Meta) -> Ingress<'_> {
+    let via = Carrier::Socket;
+    Ingress { meta, via }
+}
+
 /// A datagram in flight.
 #[derive(Clone, Debug)]
 struct InFlight {
@@ -218,14 +223,15 @@ impl Pair {
         };
         let now = self.now;
         if !to_server {
-            self.client.handle_packet(now, &meta, &packet, bytes.len());
+            self.client
+                .handle_packet(now, on_socket(&meta), &packet, bytes.len());
         } else if let Some(server) = &mut self.server {
-            server.handle_packet(now, &meta, &packet, bytes.len());
+            server.handle_packet(now, on_socket(&meta), &packet, bytes.len());
         } else if let Body::Syn(opening) = &packet.body {
             self.respond_to_syn(&packet, opening);
         } else if packet.options.cookie.is_some() {
             let mut server = self.accept(now);
-            server.handle_packet(now, &meta, &packet, bytes.len());
+            server.handle_packet(now, on_socket(&meta), &packet, bytes.len());
             self.server = Some(server);
         }
     }

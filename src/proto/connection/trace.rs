@@ -91,7 +91,7 @@ impl Connection {
             let number = is_numbered(&packet.body).then(|| packet.pn.expand(next));
             let first = PacketNumber::new(1);
             let mut packet = seen(&packet, number, datagram.len(), self.acks.largest(), first);
-            packet.mark = self.mark;
+            packet.mark = batch.ecn();
             self.recovery.log().record(now, || Event::Sent {
                 packet,
                 is_timeout_probe: at < timeout_probes,

@@ -4,7 +4,7 @@ use super::news::News;
 use super::sockets::{Room, SendOutcome, Sockets};
 use crate::connection::{Carrier, Connection, LinkAction, Readiness};
 use crate::time::{Deadline, Time};
-use crate::wire::{Batch, Transmit};
+use crate::wire::{Batch, Transmit, len_u64};
 
 /// The most times that one flush fires timers. The driver handles the rest, so that a connection
 /// whose timer is always due cannot hold a thread.
@@ -63,6 +63,7 @@ pub fn poll_probe(connection: &mut Connection, now: Time, batch: &mut Batch) -> 
     connection
         .fill_batch(now, batch)
         .filter(|_| connection.seal(batch))
+        .map(|it| it.to)
 }
 
 #[inline(never)]
@@ -116,14 +117,16 @@ fn send_batches(connection: &mut Connection, now: Time, sockets: &mut impl Socke
         loop {
             batch.clear();
             sockets.before_batch(connection);
-            let Some(to) = &connection.fill_batch(now, batch) else {
+            let first = connection.next_number();
+            let Some(departure) = &connection.fill_batch(now, batch) else {
                 return Room::Free;
             };
-            match seal_and_send(connection, sockets, connection.carriers().batch, to, batch) {
+            let unsent = |sent| first.plus(len_u64(sent));
+            match seal_and_send(connection, sockets, departure.carrier, &departure.to, batch) {
                 SendOutcome::All if connection.poll_drained_after(now, batch) => return Room::Free,
                 SendOutcome::All | SendOutcome::Partly => {}
-                SendOutcome::TooLarge(sent) => connection.handle_refused(now, batch, sent),
-                SendOutcome::Moved(sent) => connection.handle_moved(now, sent),
+                SendOutcome::TooLarge(sent) => connection.on_too_large(now, batch, unsent(sent)),
+                SendOutcome::Moved(sent) => connection.on_moved_in_batch(now, unsent(sent)),
                 SendOutcome::Unreachable(error) => connection.handle_unreachable(now, error, None),
             }
             if let Some(room) = reason_to_stop(connection, now, sockets) {

@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use crate::config::Config;
-use crate::connection::{Carrier, Connection};
+use crate::connection::{Carrier, Connection, Ingress};
 use crate::endpoint::route::Destination;
 use crate::endpoint::{Arrival, Endpoint, Handle};
 use crate::time::Time;
@@ -171,12 +171,12 @@ impl<'a> Received<'a> {
         let was_open = connection.is_open();
         let has_moved = match carrier {
             Carrier::Socket => {
-                self.deliver_up_to(self.buffer.len(), endpoint, connection, now);
+                self.deliver_up_to(self.buffer.len(), endpoint, connection, now, carrier);
                 false
             }
             // Any packet may move the connection, which changes the carrier of the next.
             _ => connection.receive_on(carrier, |it| {
-                self.deliver_up_to(self.end, endpoint, it, now)
+                self.deliver_up_to(self.end, endpoint, it, now, carrier)
             }),
         };
         // Forged packets count toward the integrity limit, and so can fail the connection.
@@ -199,12 +199,15 @@ impl<'a> Received<'a> {
         endpoint: &mut Endpoint,
         connection: &mut Connection,
         now: Time,
+        via: Carrier,
     ) {
+        let meta = self.meta;
+        let ingress = Ingress { meta, via };
         match self.form {
-            Form::Sealed => self.deliver_sealed(limit, connection, now),
-            Form::Plain => self.deliver_plain(limit, endpoint, connection, now),
+            Form::Sealed => self.deliver_sealed(limit, connection, now, ingress),
+            Form::Plain => self.deliver_plain(limit, endpoint, connection, now, ingress),
             Form::First => {
-                self.deliver_plain(self.end, endpoint, connection, now);
+                self.deliver_plain(self.end, endpoint, connection, now, ingress);
                 // The application that accepts the connection may respond at once.
                 connection.await_answer(now);
             }
@@ -217,13 +220,14 @@ impl<'a> Received<'a> {
         endpoint: &mut Endpoint,
         connection: &mut Connection,
         now: Time,
+        ingress: Ingress<'_>,
     ) {
         let (mut datagram, mut rest) =
             self.buffer.bytes()[self.start..limit].split_at(self.end - self.start);
         self.lend_slab(connection);
         while endpoint
             .verify(now, self.meta, datagram, |it| {
-                connection.handle_packet(now, self.meta, it, datagram.len())
+                connection.handle_packet(now, ingress, it, datagram.len())
             })
             .is_ok()
         {
@@ -232,7 +236,7 @@ impl<'a> Received<'a> {
                 break;
             }
             if let Some(run) = PacketRun::after(datagram, rest) {
-                connection.handle_packet_run(now, self.meta, &run);
+                connection.handle_packet_run(now, ingress, &run);
                 rest = &rest[run.bytes().len()..];
             }
             self.valid_end = limit - rest.len();
@@ -249,7 +253,13 @@ impl<'a> Received<'a> {
         connection.end_receive_batch();
     }
 
-    fn deliver_sealed(&mut self, limit: usize, connection: &mut Connection, now: Time) {
+    fn deliver_sealed(
+        &mut self,
+        limit: usize,
+        connection: &mut Connection,
+        now: Time,
+        ingress: Ingress<'_>,
+    ) {
         let bytes = self.buffer.bytes_mut();
         while bytes
             .get_mut(self.valid_end..self.end)
@@ -265,7 +275,7 @@ impl<'a> Received<'a> {
         self.lend_slab(connection);
         connection.handle_opened(
             now,
-            self.meta,
+            ingress,
             &self.buffer.bytes()[self.start..self.valid_end],
             self.stride,
         );

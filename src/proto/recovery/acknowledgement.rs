@@ -40,6 +40,18 @@ struct NewlyAcked {
 }
 
 impl Recovery {
+    /// Lends an empty [`Outcome`] for one event. Returning it saves the next event an allocation.
+    #[inline]
+    pub(crate) fn lend_outcome(&mut self) -> Box<Outcome> {
+        self.spare_outcome.take().unwrap_or_default()
+    }
+
+    /// Takes back an outcome that its borrower has drained.
+    #[inline]
+    pub(crate) fn return_outcome(&mut self, outcome: Box<Outcome>) {
+        self.spare_outcome = Some(outcome);
+    }
+
     /// Processes an ACK block with its `ranges`, highest first. The cost is proportional to the
     /// number of packets newly acknowledged or lost.
     ///

@@ -7,7 +7,7 @@ impl Recovery {
     /// Releases unused buffers. Call it when nothing has been sent for a while.
     pub(crate) fn rest(&mut self) {
         self.commit_batch();
-        self.pending = None;
+        (self.pending, self.spare_outcome) = (None, None);
         self.in_flight.shrink();
     }
 

@@ -91,6 +91,8 @@ pub struct Batch {
     segment: usize,
     count: usize,
     ended: bool,
+    /// The ECN codepoint, which all datagrams share.
+    ecn: Option<Ecn>,
     /// The datagrams are still plaintext, and must be encrypted.
     wants_seal: bool,
     /// The connection had nothing to send after these datagrams.
@@ -113,6 +115,7 @@ impl Batch {
             segment: 0,
             count: 0,
             ended: false,
+            ecn: None,
             wants_seal: false,
             is_last: false,
         }
@@ -121,7 +124,7 @@ impl Batch {
     /// Removes all datagrams, and keeps the buffer.
     pub fn clear(&mut self) {
         (self.used, self.segment, self.count, self.ended) = (0, 0, 0, false);
-        (self.wants_seal, self.is_last) = (false, false);
+        (self.ecn, self.wants_seal, self.is_last) = (None, false, false);
     }
 
     /// Returns the space for one more datagram of up to `max` bytes, or `None` if the batch is
@@ -200,6 +203,14 @@ impl Batch {
     /// Returns whether the batch has no datagrams.
     pub fn is_empty(&self) -> bool {
         self.count == 0
+    }
+
+    pub(crate) fn ecn(&self) -> Option<Ecn> {
+        self.ecn
+    }
+
+    pub(crate) fn set_ecn(&mut self, ecn: Option<Ecn>) {
+        self.ecn = ecn;
     }
 
     pub(crate) fn set_wants_seal(&mut self, wants_seal: bool) {

@@ -146,11 +146,10 @@ impl Sockets for Output<'_> {
     }
 
     fn link_state(&mut self, connection: &Connection) -> LinkState {
-        match self.sim.link_toward(
-            self.key,
-            connection.carriers().in_use,
-            connection.current_remote(),
-        ) {
+        match self
+            .sim
+            .link_toward(self.key, connection.carrier(), connection.current_remote())
+        {
             Some((link, side)) if self.sim.tcp[link][side].is_writable() => LinkState::Writable,
             Some(_) => LinkState::Full,
             None => LinkState::Missing,

@@ -55,7 +55,7 @@ impl SharedConnection {
         let link = match connection.transport() {
             Transport::Tcp => links.toward(
                 self.handle,
-                connection.carriers().in_use,
+                connection.carrier(),
                 connection.current_remote(),
             ),
             Transport::Udp => None,

@@ -12,34 +12,39 @@
 
 use super::NUMBER_MAX;
 use crate::connection::ack::ReceivedPackets;
-use crate::connection::{Connection, Phase};
+use crate::connection::{Connection, Ingress, Phase};
 use crate::time::Time;
-use crate::wire::{self, Meta, PacketNumber, PacketRun, len_u64};
+use crate::wire::{self, PacketNumber, PacketRun, len_u64};
 
 impl Connection {
     /// Handles a run of DATA packets that directly follow the last packet handled. The result is
     /// the same as if each were handled separately.
-    pub(crate) fn handle_packet_run(&mut self, now: Time, meta: &Meta, packets: &PacketRun<'_>) {
+    pub(crate) fn handle_packet_run(
+        &mut self,
+        now: Time,
+        ingress: Ingress<'_>,
+        packets: &PacketRun<'_>,
+    ) {
         if self.is_secure() {
             let count = len_u64(packets.datagrams().len());
             self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(count);
         } else {
-            self.process_packet_run(now, meta, packets);
+            self.process_packet_run(now, ingress, packets);
         }
     }
 
     pub(in crate::connection) fn process_packet_run(
         &mut self,
         now: Time,
-        meta: &Meta,
+        ingress: Ingress<'_>,
         packets: &PacketRun<'_>,
     ) {
-        let Some(number) = self.fast_path_number(meta, packets) else {
-            return self.handle_each(now, meta, packets);
+        let Some(number) = self.fast_path_number(ingress, packets) else {
+            return self.handle_each(now, ingress, packets);
         };
         let (receiver, reserve) = self.receiving();
         let Some(wake) = receiver.on_run(packets, reserve) else {
-            return self.handle_each(now, meta, packets);
+            return self.handle_each(now, ingress, packets);
         };
         self.advance(now);
         self.pending.wake(wake);
@@ -52,7 +57,7 @@ impl Connection {
             is_pushed: false,
             may_wait: false,
             ack_immediately: false,
-            ecn: meta.ecn,
+            ecn: ingress.meta.ecn,
         };
         let srtt = self.recovery.rtt().smoothed_nanos();
         self.acks
@@ -65,24 +70,28 @@ impl Connection {
         self.close_if_finished(now);
     }
 
-    fn handle_each(&mut self, now: Time, meta: &Meta, packets: &PacketRun<'_>) {
+    fn handle_each(&mut self, now: Time, ingress: Ingress<'_>, packets: &PacketRun<'_>) {
         for datagram in packets.datagrams() {
             if let Ok(packet) = wire::decode(datagram) {
-                self.process_packet(now, meta, &packet, datagram.len());
+                self.process_packet(now, ingress, &packet, datagram.len());
             }
         }
     }
 
     /// Returns the first packet's number if these consecutive packets qualify for the fast path:
     /// they are in order, and need no per-packet handling.
-    fn fast_path_number(&mut self, meta: &Meta, packets: &PacketRun<'_>) -> Option<PacketNumber> {
+    fn fast_path_number(
+        &mut self,
+        ingress: Ingress<'_>,
+        packets: &PacketRun<'_>,
+    ) -> Option<PacketNumber> {
         let number = self.acks.expand(packets.first().pn);
         let is_next = number == self.acks.largest().next()
             && number.plus(len_u64(packets.datagrams().len())).get() < NUMBER_MAX;
         let is_flowing = self.phase == Phase::Open
             && !self.acks.is_eager()
             && !self.ending.is_released()
-            && self.reach.routing.is_current(self.arrival, meta)
+            && self.reach.routing.is_current(ingress.via, ingress.meta)
             && !self.reach.path().is_changing()
             && !self.recovery.log().is_on();
         (is_next && is_flowing).then_some(number)

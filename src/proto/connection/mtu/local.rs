@@ -14,12 +14,11 @@ use crate::wire::{Batch, PacketNumber};
 const PROBE_PAYBACK: u64 = 128 << 10;
 
 impl Connection {
-    /// Handles `EMSGSIZE` for the batch of the last [`Connection::poll_transmit`], of which the
-    /// first `sent` datagrams were sent. The driver should continue polling.
+    /// Handles `EMSGSIZE` for the packets of `batch` from `unsent` on.
     ///
-    /// The remaining datagrams count neither as sent nor as lost, and their data is resent in
-    /// smaller ones. A refused datagram of at most 548 bytes counts as lost.
-    pub(crate) fn handle_refused(&mut self, now: Time, batch: &Batch, sent: usize) {
+    /// They count neither as sent nor as lost, and their data is resent in smaller ones. A refused
+    /// datagram of at most 548 bytes counts as lost.
+    pub(crate) fn on_too_large(&mut self, now: Time, batch: &Batch, unsent: PacketNumber) {
         self.advance(now);
         let Ok(size) = u16::try_from(batch.segment_size()) else {
             return;
@@ -27,29 +26,26 @@ impl Connection {
         if size <= FLOOR || self.reach.routing.is_over_tcp() {
             return;
         }
-        self.unsend_batch(sent);
+        self.unsend(unsent);
         if self.mtu.on_local_refusal(now, size) {
             self.recovery.set_mtu(self.mtu.size());
         }
         self.close_if_finished(now);
     }
 
-    /// Undoes the sending of all but the first `sent` datagrams of the last batch, and queues their
-    /// contents again.
-    pub(in crate::connection) fn unsend_batch(&mut self, sent: usize) {
-        let sent = u64::try_from(sent).unwrap_or(u64::MAX);
-        let from = self.batch_from.plus(sent);
+    /// Takes back the packets of the last batch from the number `from` on, and queues their contents
+    /// again.
+    pub(in crate::connection) fn unsend(&mut self, from: PacketNumber) {
         if from < self.recovery.next_number() {
             // One of the unsent packets may have carried the pending ACK.
             self.acks.schedule_now();
         }
-        self.recovery.unsend(from, &mut self.outcome);
-        // An MTU probe that was never sent is no evidence about the path, so it must not count as
-        // lost.
-        self.outcome
-            .lost
-            .retain(|contents| contents.mtu_probe.is_none());
-        self.apply_recovery_outcome();
+        self.with_recovery(|recovery, outcome| {
+            recovery.unsend(from, outcome);
+            // An MTU probe that was never sent is no evidence about the path, so it must not count
+            // as lost.
+            outcome.lost.retain(|it| it.mtu_probe.is_none());
+        });
     }
 
     /// Returns the size of an MTU probe to send now, if enough data is queued to benefit from it

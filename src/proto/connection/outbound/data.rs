@@ -57,7 +57,7 @@ impl Connection {
         self.sender.buffer().copy(range.clone(), payload);
         let len = packet.finish();
         batch.push(len);
-        self.on_data_sent(now, len, range, flags);
+        self.on_data_sent(now, batch, len, range, flags);
         self.acks.on_data_sent(now);
         if with_ack {
             self.acks.on_reported();
@@ -82,7 +82,14 @@ impl Connection {
         due && range.end == self.sender.end() && !self.datagrams.is_waiting()
     }
 
-    fn on_data_sent(&mut self, now: Time, len: usize, data: Range<Offset>, flags: Flags) {
+    fn on_data_sent(
+        &mut self,
+        now: Time,
+        batch: &Batch,
+        len: usize,
+        data: Range<Offset>,
+        flags: Flags,
+    ) {
         let is_repair = self.sender.on_sent(flags.fin) || flags.retransmitted;
         if flags.retransmitted {
             self.counters.packets_retransmitted += 1;
@@ -97,6 +104,6 @@ impl Connection {
             repair: is_repair,
             ..Contents::default()
         };
-        self.on_numbered_sent(now, len, flags.imm, contents);
+        self.on_numbered_sent(now, batch, len, flags.imm, contents);
     }
 }

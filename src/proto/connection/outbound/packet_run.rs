@@ -48,7 +48,7 @@ impl Connection {
         self.mtu.on_sent(number.prev(), size);
         let contents = Contents {
             data: start..start.plus_len(payload),
-            marked: self.mark.is_some(),
+            marked: batch.ecn().is_some(),
             ..Contents::default()
         };
         let packet = SentPacket {

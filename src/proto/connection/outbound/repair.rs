@@ -102,7 +102,7 @@ impl Connection {
             block: repair.range,
             bytes: len,
         });
-        self.on_numbered_sent(now, len, false, Contents::default());
+        self.on_numbered_sent(now, batch, len, false, Contents::default());
         if with_ack {
             self.acks.on_reported();
         }

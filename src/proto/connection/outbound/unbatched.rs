@@ -1,21 +1,21 @@
 //! Builds the packets whose size or destination differs from those of the stream: RST, SYN, SYNACK,
 //! PATH, MTU probes and DGRAM. All but DGRAM are sent in a batch of their own.
 
-use super::ack_within;
 use super::header::WithAck;
+use super::{Departure, ack_within};
 use crate::connection::{Connection, Phase};
 use crate::handshake::{Egress, Handshake};
 use crate::limits::DATAGRAM_MIN;
 use crate::reach::{Carrier, PATH_BYTES_MAX, Reach, RouteTest};
 use crate::recovery::Contents;
 use crate::time::Time;
-use crate::wire::{Batch, Flags, Kind, PathMessage, Transmit};
+use crate::wire::{Batch, Flags, Kind, PathMessage};
 
 /// The size of an ACK block with ECN counts and a single range.
 const ACK_BLOCK_BYTES: usize = 28 + 12;
 
 impl Connection {
-    pub(super) fn poll_reset(&mut self, _now: Time, batch: &mut Batch) -> Option<Transmit> {
+    pub(super) fn poll_reset(&mut self, batch: &mut Batch) -> Option<Departure> {
         let code = self.ending.take_reset()?;
         let highest = self.sender.snd_nxt();
         let mut packet = self.start_packet(batch.room(DATAGRAM_MIN)?, Kind::Rst, None);
@@ -24,18 +24,22 @@ impl Connection {
         let len = packet.finish();
         batch.push(len);
         let route = self.reach.path().route_for_reset(crate::wire::len_u64(len));
-        Some(route.transmit(self.mark))
+        Some(Departure {
+            to: route.transmit(None),
+            ..self.on_route_in_use(batch)
+        })
     }
 
-    pub(super) fn poll_handshake(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+    pub(super) fn poll_handshake(&mut self, now: Time, batch: &mut Batch) -> Option<Departure> {
         let egress = self.with_handshake(now, |it, cx| it.poll_transmit(batch, cx))??;
+        let mut departure = self.on_route_in_use(batch);
         if egress == Egress::NewestLink {
-            self.departure = self.reach.routing.newest_link();
+            departure.carrier = self.reach.routing.newest_link();
         }
-        Some(self.reach.routing.route().transmit(None))
+        Some(departure)
     }
 
-    pub(super) fn poll_path(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+    pub(super) fn poll_path(&mut self, now: Time, batch: &mut Batch) -> Option<Departure> {
         // PATH packets are exempt from cwnd, because packets sent to the peer's former address may
         // have filled it. Instead, `Path` limits the number of PATH packets, so that a flood of
         // challenges cannot exhaust memory.
@@ -75,13 +79,15 @@ impl Connection {
             path_probe: true,
             ..Contents::default()
         };
-        self.on_numbered_sent(now, len, true, contents);
-        self.departure = self.reach.routing.carrier_for(route.transport);
-        Some(route.transmit(self.mark))
+        self.on_numbered_sent(now, batch, len, true, contents);
+        Some(Departure {
+            to: route.transmit(None),
+            carrier: self.reach.routing.carrier_for(route.transport),
+        })
     }
 
     /// Builds a packet that tests a route, if one is due.
-    pub(super) fn poll_route_test(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+    pub(super) fn poll_route_test(&mut self, now: Time, batch: &mut Batch) -> Option<Departure> {
         let test = self.reach.routing.poll_route_test()?;
         match test {
             _ if self.handshake_is(Handshake::is_syn_sent) => {
@@ -92,11 +98,14 @@ impl Connection {
             RouteTest::Probe(_) => self.build_bare_probe(now, batch)?,
             _ => self.build_test_ack(now, test, batch)?,
         }
-        self.departure = match test {
+        let carrier = match test {
             RouteTest::Probe(carrier) => carrier,
             RouteTest::UdpCheck | RouteTest::StallReport => Carrier::Socket,
         };
-        Some(self.reach.routing.route().transmit(self.mark))
+        Some(Departure {
+            carrier,
+            ..self.on_route_in_use(batch)
+        })
     }
 
     /// Builds a check of UDP or a stall report. As an ACK it has no packet number, so it cannot
@@ -127,7 +136,6 @@ impl Connection {
         now: Time,
         batch: &mut Batch,
     ) -> Option<()> {
-        self.mark = None;
         let mut packet = self.start_packet(batch.room(DATAGRAM_MIN)?, Kind::Probe, None);
         packet.flags(Flags {
             imm: true,
@@ -139,7 +147,7 @@ impl Connection {
             path_probe: true,
             ..Contents::default()
         };
-        self.on_numbered_sent(now, len, true, contents);
+        self.on_numbered_sent(now, batch, len, true, contents);
         Some(())
     }
 
@@ -166,7 +174,7 @@ impl Connection {
             ..Contents::default()
         };
         self.reach.on_datagram(now, true);
-        self.on_numbered_sent(now, len, false, contents);
+        self.on_numbered_sent(now, batch, len, false, contents);
         if with_ack {
             self.acks.on_reported();
         }
@@ -174,10 +182,10 @@ impl Connection {
     }
 
     /// Builds an MTU probe, if one is wanted and the handshake is confirmed.
-    pub(super) fn poll_mtu_probe(&mut self, now: Time, batch: &mut Batch) -> Option<Transmit> {
+    pub(super) fn poll_mtu_probe(&mut self, now: Time, batch: &mut Batch) -> Option<Departure> {
         let size = self.wanted_mtu_probe(now).filter(|_| self.is_confirmed())?;
+        batch.set_ecn(self.recovery.mark());
         let room = batch.room(usize::from(size))?;
-        self.mark = self.recovery.mark();
         let mut packet = self.start_packet(room, Kind::Probe, None);
         packet.aux(1);
         packet.flags(Flags {
@@ -192,7 +200,7 @@ impl Connection {
             mtu_probe: Some(size),
             ..Contents::default()
         };
-        self.on_numbered_sent(now, len, true, contents);
-        Some(self.reach.routing.route().transmit(self.mark))
+        self.on_numbered_sent(now, batch, len, true, contents);
+        Some(self.on_route_in_use(batch))
     }
 }

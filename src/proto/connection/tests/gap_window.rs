@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::connection::tests::{Pair, flush_all};
+use crate::connection::tests::{Pair, flush_all, on_socket};
 use crate::drive::SendOutcome;
 use crate::limits::CHUNK_BYTES;
 use crate::wire::{Kind, Meta, PacketBuilder, decode};
@@ -35,7 +35,7 @@ fn after_endless_gap(config: Config, read: usize) -> (u64, usize) {
             packet.offset(at as u64);
             packet.payload(b"x");
             let len = packet.finish();
-            server.handle_packet(now, &meta, &decode(&buffer[..len]).unwrap(), len);
+            server.handle_packet(now, on_socket(&meta), &decode(&buffer[..len]).unwrap(), len);
             (at, number) = (at + CHUNK_BYTES, number.next());
         }
         let _ = flush_all(server, now, |_| SendOutcome::All);

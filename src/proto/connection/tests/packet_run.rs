@@ -84,12 +84,12 @@ impl Pair {
             let (datagram, behind) = rest.split_at(stride);
             rest = behind;
             let packet = decode(datagram).expect("a packet");
-            side.handle_packet(now, &meta, &packet, stride);
+            side.handle_packet(now, on_socket(&meta), &packet, stride);
             let packets = PacketRun::after(datagram, rest).filter(|_| uses_fast_path);
             if let Some(packets) = packets {
                 rest = &rest[packets.bytes().len()..];
                 fast_path_packets += packets.datagrams().len();
-                side.handle_packet_run(now, &meta, &packets);
+                side.handle_packet_run(now, on_socket(&meta), &packets);
             }
         }
         side.end_receive_batch();

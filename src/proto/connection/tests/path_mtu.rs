@@ -227,7 +227,7 @@ fn local_address_change_requeues_batch_without_counting_loss() {
 fn local_address_change_sends_a_probe() {
     let mut pair = Pair::open(Config::default());
     let from = pair.sent.len();
-    pair.client.handle_moved(pair.now, usize::MAX);
+    pair.client.handle_moved(pair.now);
     pair.transmit();
     assert_eq!(pair.kinds_since(from), [(true, "PROBE")]);
 }
