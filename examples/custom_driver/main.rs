@@ -45,6 +45,10 @@ fn main() -> Result<()> {
 
 /// Sends `unsent`, and returns what the peer has sent.
 fn exchange(mut host: Host, socket: &UdpSocket, mut unsent: &[u8]) -> Result<Vec<u8>> {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a driver reads the clock that the core may not"
+    )]
     let started = Instant::now();
     let now = || Time::ZERO + started.elapsed();
     let (mut read, mut buffer) = (Vec::new(), vec![0; 65_536]);

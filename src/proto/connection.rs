@@ -13,29 +13,38 @@
 //! A driver passes packets in and takes them out through [`drive`](crate::drive). The output depends
 //! only on the configuration, seed and inputs.
 
-mod absence;
+// The parts that own the state. None of them knows the connection that holds it.
 mod ack;
+mod buffers;
+mod ending;
+mod event;
+mod ids;
+mod mtu;
+mod stats;
+
+// The methods of `Connection`, by topic. They pass each input from part to part.
+mod absence;
 mod application;
 mod carriers;
 mod close;
 mod datagrams;
-mod ending;
-mod event;
 mod expiry;
-mod fec;
 mod inbound;
 mod memory;
-mod mtu;
 mod opening;
 mod outbound;
 mod packed;
 mod path_metrics;
+mod path_mtu;
 mod reachability;
 mod receive_limit;
 mod secure;
-mod stats;
-mod tcp_state;
+mod status;
 mod trace;
+
+// What it reports about itself.
+mod info;
+mod tcp_state;
 
 use std::net::{IpAddr, SocketAddr};
 use std::panic::AssertUnwindSafe;
@@ -51,22 +60,18 @@ use crate::keys::Keys;
 use crate::random::Random;
 use crate::reach::Reach;
 use crate::recovery::{Recovery, SharedPeer};
-use crate::stream::budget::Account;
-use crate::stream::{Receiver, Sender};
 use crate::time::{Deadline, Time, Timer};
 use crate::timers::Timers;
 use crate::wire::{ConnectionId, PacketNumber, Window};
 
 use ack::Acks;
 use ack::imm::Imm;
-use datagrams::Datagrams;
+use buffers::Buffers;
 use ending::Ending;
 use event::{Pending, RareEvents};
-use fec::Fec;
-use memory::stall::StallState;
+use ids::Ids;
 use mtu::Mtu;
-use stats::info::Counters;
-use stats::limits::Limits;
+use stats::Stats;
 
 pub use self::tcp_state::TcpState;
 pub use crate::reach::{
@@ -81,11 +86,11 @@ pub use datagrams::DatagramError;
 pub use event::Readiness;
 pub use event::{CloseRecord, LastAck};
 pub(crate) use inbound::Ingress;
-pub use memory::stall::Eviction;
+pub use info::Info;
+pub use info::Load;
+pub use memory::Eviction;
 pub use packed::Packed;
 pub use receive_limit::Inflow;
-pub use stats::info::Info;
-pub use stats::info::Load;
 
 /// The parameters from which a server creates a connection, once the third packet of the handshake
 /// has returned a valid cookie.
@@ -170,9 +175,8 @@ enum Phase {
 #[derive(Debug, Serialize, Deserialize)]
 #[repr(C)] // Keeps the fields that every packet needs in adjacent cache lines.
 pub struct Connection {
+    ids: Ids,
     phase: Phase,
-    /// Both sides report ECN counts in their ACK blocks.
-    counts_marks: bool,
     /// The number of ack-eliciting packets still to send after a probe timeout.
     probes_due: u8,
     ending: Ending,
@@ -188,40 +192,17 @@ pub struct Connection {
     /// A secure connection has them from the time that it opens.
     #[serde(skip)]
     keys: Option<AssertUnwindSafe<Box<Keys>>>,
-    local_first: PacketNumber,
-    peer: Option<Peer>,
     reach: Reach,
     mtu: Mtu,
-    sender: Sender,
-    receiver: Receiver,
-    datagrams: Datagrams,
-    fec: Fec,
-    #[serde(skip)]
-    account: Account,
-    /// Detects a stall: buffered data that is not being read or acknowledged.
-    stall: StallState,
+    buffers: Buffers,
     recovery: Recovery,
+    /// The ACKs that this side sends.
     acks: Acks,
     timers: Timers,
-    limits: Limits,
+    /// The ACKs that this side requests.
     imm: Imm,
-
-    // A healthy, busy connection does not use the rest.
+    stats: Stats,
     random: Random,
-    local_cid: ConnectionId,
-    /// The peer's address at `connect` or `accept`. `reach` has its current address.
-    #[serde(with = "crate::reach::address")]
-    remote: SocketAddr,
-    counters: Counters,
-    unsent_acks: u32,
-}
-
-/// What is known of the peer once the handshake is done.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Peer {
-    cid: ConnectionId,
-    incarnation: Option<u64>,
-    has_tcp: bool,
 }
 
 /// What earlier connections to the same peer have measured, and the state that they share.
@@ -286,7 +267,7 @@ impl Connection {
         let addresses = (open.remote, open.local_ip);
         let mut connection = Self::new(now, addresses, (local, hint), config, seed);
         let window = open.promised_window.get();
-        connection.receiver.set_first_window(window);
+        connection.buffers.receiver.set_first_window(window);
         connection.with_handshake(now, |it, cx| it.accept(peer, cx));
         connection
     }
@@ -298,39 +279,27 @@ impl Connection {
         config: Arc<Config>,
         seed: u64,
     ) -> Self {
-        let (local_cid, local_first) = (local.cid, local.first);
         let cached_path = hint.and_then(|it| CachedPath::new(now, it, &config));
         let handshake = Box::new(Handshake::new(local, cached_path));
         let mtu = Mtu::new(remote, config.udp_payload_max(), config.udp_payload_max());
         Connection {
-            random: Random::new(seed),
-            latest: now,
+            ids: Ids::new(&local, remote),
             phase: Phase::Opening,
+            probes_due: 0,
+            ending: Ending::default(),
+            pending: Pending::default(),
+            latest: now,
             handshake: Some(AssertUnwindSafe(handshake)),
             keys: None,
-            local_cid,
-            local_first,
-            peer: None,
-            remote,
             reach: Reach::new(now, remote, local_ip, &config),
-            sender: Sender::new(&config),
-            receiver: Receiver::new(now, &config),
-            datagrams: Datagrams::default(),
-            fec: Fec::default(),
-            account: Account::default(),
-            stall: StallState::Unwatched,
-            ending: Ending::default(),
-            recovery: new_recovery(local_first, &config, mtu.size(), seed),
+            buffers: Buffers::new(now, &config),
+            recovery: new_recovery(local.first, &config, mtu.size(), seed),
             mtu,
             acks: Acks::new(PacketNumber::new(1), config.max_ack_delay()),
             timers: Timers::default(),
-            limits: Limits::default(),
-            probes_due: 0,
-            unsent_acks: 0,
             imm: Imm::default(),
-            counts_marks: false,
-            pending: Pending::default(),
-            counters: Counters::default(),
+            stats: Stats::default(),
+            random: Random::new(seed),
             config,
         }
     }

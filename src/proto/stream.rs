@@ -22,8 +22,10 @@ mod wake;
 pub(crate) use assembler::Assembler;
 pub(crate) use credit::{RecvCredit, SendCredit};
 pub(crate) use half::{RecvHalf, SendHalf};
-pub(crate) use receiver::{NoData, ReceiveConditions, Receiver, Refusal, Truncation};
+pub(crate) use receiver::{
+    Advertisement, NoData, ReceiveConditions, Received, Receiver, Refusal, Truncation,
+};
 pub(crate) use receiver::{SMALL_WINDOW, first_window};
 pub(crate) use send_buffer::SendBuffer;
-pub(crate) use sender::{Next, SendConditions, Sender, Source, Unwritten};
+pub(crate) use sender::{Cumulative, Next, SendConditions, Sender, Source, Unwritten};
 pub(crate) use wake::Wake;

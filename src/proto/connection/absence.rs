@@ -1,9 +1,7 @@
 //! The calls that report an absent peer: ICMP errors, routing failures, and the reports of other
 //! connections (docs/spec/WIRE.md, "ICMP").
 
-use std::net::SocketAddr;
-
-use super::{Connection, IcmpError, Peer, Phase};
+use super::{Connection, IcmpError, Phase};
 use crate::error::Unreachable;
 use crate::handshake::Handshake;
 use crate::reach::{Absence, PeerId};
@@ -80,7 +78,7 @@ impl Connection {
     pub(crate) fn take_absence(&mut self) -> Option<(PeerId, Absence)> {
         let absence = self.reach.take_absence()?;
         let peer = match absence {
-            Absence::PortClosed | Absence::Forgotten => self.peer?.id(self.remote)?,
+            Absence::PortClosed | Absence::Forgotten => self.ids.peer_process()?,
             Absence::Refused | Absence::Unreachable(_) => PeerId::Address(self.remote()),
         };
         Some((peer, absence))
@@ -91,7 +89,7 @@ impl Connection {
         match self.phase {
             // Each link brings its own reports, and those about UDP do not apply to it.
             _ if self.reach.routing.is_over_tcp() => None,
-            Phase::Open => self.peer?.id(self.remote),
+            Phase::Open => self.ids.peer_process(),
             Phase::Opening if self.handshake_is(|it| it.is_syn_sent() && !it.is_simultaneous()) => {
                 Some(PeerId::Address(self.remote()))
             }
@@ -105,12 +103,7 @@ impl Connection {
     }
 
     pub(crate) fn peer_incarnation(&self) -> Option<u64> {
-        self.peer?.incarnation
-    }
-
-    /// Returns the peer's address at `connect` or `accept`.
-    pub(crate) fn first_remote(&self) -> SocketAddr {
-        self.remote
+        self.ids.peer_incarnation()
     }
 
     /// Handles a report about another connection with the same [`Connection::peer_id`]. An idle
@@ -119,14 +112,5 @@ impl Connection {
         self.with_reach(now, |reach, cx| {
             reach.on_shared_report(absence, is_repeated, cx)
         });
-    }
-}
-
-impl Peer {
-    fn id(self, address: SocketAddr) -> Option<PeerId> {
-        Some(PeerId::Incarnation(
-            address.ip().to_canonical(),
-            self.incarnation?,
-        ))
     }
 }

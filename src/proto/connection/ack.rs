@@ -8,7 +8,6 @@
 pub(super) mod imm;
 mod ping_pong;
 mod recent;
-pub(super) mod request;
 mod steady;
 
 use std::ops::{Range, RangeInclusive};

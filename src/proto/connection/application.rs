@@ -60,11 +60,8 @@ impl Connection {
 
     #[inline(always)]
     fn write_from(&mut self, source: Source<'_>) -> Result<usize, WriteError> {
-        let written = {
-            let it = self.sending();
-            it.sender
-                .write(source, it.account, || it.receiver.memory(), it.path)
-        };
+        let (buffers, path) = self.sending();
+        let written = buffers.write(source, path);
         written.map_err(|why| match why {
             Unwritten::Closed => self.write_refusal(),
             Unwritten::Blocked => WriteError::Blocked,
@@ -78,7 +75,7 @@ impl Connection {
     /// Returns whether a write was refused because the endpoint's memory budget is exhausted. A
     /// timer will signal when to retry.
     pub fn lacks_memory(&self) -> bool {
-        self.sender.lacks_memory()
+        self.buffers.sender.lacks_memory()
     }
 
     /// Returns the connection's failure if it is still unreported, and otherwise `Closed`.
@@ -98,7 +95,7 @@ impl Connection {
         if buf.is_empty() {
             return Ok(0);
         }
-        match self.receiver.read(buf) {
+        match self.buffers.receiver.read(buf) {
             Ok(read) => {
                 self.recheck_stall(self.latest);
                 Ok(read)
@@ -118,7 +115,7 @@ impl Connection {
         if max == 0 {
             return Ok(Bytes::new());
         }
-        match self.receiver.read_bytes(max, &self.account) {
+        match self.buffers.read_bytes(max) {
             Ok(read) => {
                 self.recheck_stall(self.latest);
                 Ok(read)
@@ -135,7 +132,8 @@ impl Connection {
         if buf.is_empty() {
             return Ok(0);
         }
-        self.receiver
+        self.buffers
+            .receiver
             .peek(buf)
             .or_else(|why| self.read_nothing(why))
     }
@@ -165,13 +163,13 @@ impl Connection {
     /// Queues a FIN after all written data. Further calls have no effect.
     pub fn shutdown_write(&mut self) {
         self.ending.on_shutdown();
-        self.pending.wake(self.sender.shutdown());
+        self.pending.wake(self.buffers.sender.shutdown());
     }
 
     /// Shuts down reading. Reads return the data already buffered and then `Ok(0)`. Later data is
     /// acknowledged and discarded.
     pub fn shutdown_read(&mut self) {
-        self.pending.wake(self.receiver.shutdown());
+        self.pending.wake(self.buffers.receiver.shutdown());
     }
 
     /// Returns and clears the pending error, like `SO_ERROR`.
@@ -206,25 +204,26 @@ impl Connection {
     /// Returns whether `read` would return without blocking.
     #[inline]
     pub fn is_readable(&self) -> bool {
-        self.receiver.is_readable()
+        self.buffers.receiver.is_readable()
     }
 
     /// Returns the number of bytes received in order and not yet read.
     pub fn unread(&self) -> usize {
-        self.receiver.unread()
+        self.buffers.receiver.unread()
     }
 
     /// Returns the total number of bytes received in order, whether read or not.
     pub fn arrived(&self) -> u64 {
-        self.receiver.rcv_nxt().get()
+        self.buffers.receiver.rcv_nxt().get()
     }
 
     /// Returns the stream offset up to which writes fit into the send buffer. It changes when data
     /// is acknowledged or the buffer is resized.
     pub fn write_limit(&self) -> u64 {
-        self.sender
+        self.buffers
+            .sender
             .snd_una()
-            .plus_len(self.sender.buffer().capacity())
+            .plus_len(self.buffers.sender.buffer().capacity())
             .get()
     }
 
@@ -241,22 +240,22 @@ impl Connection {
     /// down, or the connection failed. Buffered data may still be unread.
     #[inline]
     pub fn is_read_ended(&self) -> bool {
-        self.receiver.is_ended()
+        self.buffers.receiver.is_ended()
     }
 
     /// Returns whether both directions have ended, like `EPOLLHUP`.
     pub fn is_ended(&self) -> bool {
-        self.ending.is_failed() || (self.sender.is_closed() && self.is_read_ended())
+        self.ending.is_failed() || (self.buffers.sender.is_closed() && self.is_read_ended())
     }
 
     /// Requests an event when the connection becomes writable, as if a write had been blocked.
     pub fn wait_for_room(&mut self) {
-        self.sender.wait_for_room();
+        self.buffers.sender.wait_for_room();
     }
 
     /// Returns true if a third of the send buffer is free, as in Linux TCP, or if a write would
     /// fail at once.
     pub fn is_writable(&self) -> bool {
-        self.sender.is_writable(|| self.send_conditions())
+        self.buffers.sender.is_writable(|| self.send_conditions())
     }
 }

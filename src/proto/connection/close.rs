@@ -27,7 +27,7 @@ impl Connection {
     /// its number must be above the largest one received, by at most `RST_AHEAD_MAX`.
     pub(super) fn on_rst(&mut self, pn: TruncatedNumber, code: ResetCode) {
         if self.phase == Phase::Opening {
-            if pn == self.local_first.truncate() {
+            if pn == self.ids.local_first().truncate() {
                 self.ending.on_reset(code);
                 match refusal(code) {
                     CloseReason::Refused => self.with_reach(self.latest, |reach, cx| {
@@ -41,13 +41,13 @@ impl Connection {
         let number = self.acks.expand(pn);
         let largest = self.acks.largest();
         if number <= largest || number.since(largest) > RST_AHEAD_MAX {
-            self.counters.packets_rejected += 1;
+            self.stats.on_rejected(1);
             return;
         }
         self.ending.on_reset(code);
         // After the peer's FIN, a reset only means that the peer has stopped reading, which Linux
         // reports as `EPIPE`.
-        self.fail(match self.receiver.is_complete() {
+        self.fail(match self.buffers.receiver.is_complete() {
             true => CloseReason::ReadSideGone,
             false => CloseReason::Reset(code),
         });
@@ -84,9 +84,9 @@ impl Connection {
         self.phase = Phase::Closed;
         let is_displaced = self.is_tls_displaced();
         self.with_handshake(self.latest, |it, _| it.abort(is_displaced));
-        self.pending.wake(self.sender.reset());
-        self.pending.wake(self.receiver.reset());
-        self.datagrams.stop();
+        self.pending.wake(self.buffers.sender.reset());
+        self.pending.wake(self.buffers.receiver.reset());
+        self.buffers.datagrams.stop();
         self.recovery.clear();
         self.timers.stop_all();
         self.pending.rare().failed = Some(reason);
@@ -117,11 +117,11 @@ impl Connection {
             return;
         }
         self.ending.on_released();
-        let unread = self.receiver.unread() > 0;
+        let unread = self.buffers.receiver.unread() > 0;
         if unread {
             self.pending
-                .wake(self.receiver.truncate(Truncation::Released));
-            self.pending.wake(self.sender.refuse_writes());
+                .wake(self.buffers.receiver.truncate(Truncation::Released));
+            self.pending.wake(self.buffers.sender.refuse_writes());
         }
         match (self.phase, linger) {
             (Phase::Closed, _) => return,
@@ -152,9 +152,9 @@ impl Connection {
     /// It has no effect before [`Connection::release`]. The peer may decline.
     pub fn hand_over_remainder(&mut self) {
         if self.ending.is_released() {
-            self.sender.offer_remainder();
+            self.buffers.sender.offer_remainder();
         }
-        if self.sender.remainder_end().is_some() {
+        if self.buffers.sender.remainder_end().is_some() {
             self.probe();
         }
     }
@@ -174,7 +174,7 @@ impl Connection {
     #[inline]
     pub(super) fn close_if_finished(&mut self, now: Time) {
         if self.phase == Phase::Open
-            && (self.ending.is_released() || self.sender.half() == SendHalf::FinAcked)
+            && (self.ending.is_released() || self.buffers.sender.half() == SendHalf::FinAcked)
         {
             self.continue_close(now);
         }
@@ -185,10 +185,10 @@ impl Connection {
             self.abort(ResetCode::UNREAD);
             return;
         }
-        if self.sender.half() != SendHalf::FinAcked {
+        if self.buffers.sender.half() != SendHalf::FinAcked {
             return;
         }
-        if self.receiver.is_complete() {
+        if self.buffers.receiver.is_complete() {
             self.finish();
         } else if self.ending.is_released() {
             self.timers
@@ -205,7 +205,7 @@ impl Connection {
         }
         (self.phase, self.handshake) = (Phase::Closed, None);
         self.timers.stop_all();
-        self.datagrams.stop();
+        self.buffers.datagrams.stop();
         self.recovery.count_final_losses(self.latest);
         self.recovery.clear();
         let record = match self.ending.fin_order() {
@@ -220,13 +220,13 @@ impl Connection {
 
     /// Returns the ACK that the TIME_WAIT entry sends if the peer retransmits its FIN.
     fn last_ack(&mut self) -> LastAck {
-        let peer_cid = self.peer.map_or(self.local_cid, |peer| peer.cid);
+        let peer_cid = self.ids.peer_cid().unwrap_or(self.ids.local_cid());
         LastAck {
             peer_cid,
             remote: self.reach.routing.route().remote,
             largest: self.acks.largest(),
-            ack_offset: self.receiver.ack_offset(),
-            all_read: self.receiver.buffer().never_read() == 0,
+            ack_offset: self.buffers.receiver.ack_offset(),
+            all_read: self.buffers.receiver.buffer().never_read() == 0,
             next_number: self.recovery.next_number(),
             ack_number: self.acks.take_ack_number(),
             three_pto: self.recovery.pto().saturating_mul(3),
@@ -235,7 +235,7 @@ impl Connection {
 
     /// Closes a dropped stream whose FIN_WAIT_2 timer has expired.
     pub(super) fn end_fin_wait_2(&mut self) {
-        self.pending.wake(self.receiver.abandon());
+        self.pending.wake(self.buffers.receiver.abandon());
         (self.phase, self.handshake) = (Phase::Closed, None);
         self.timers.stop_all();
         self.recovery.clear();

@@ -158,10 +158,9 @@ impl Connection {
     fn fire_zero_window(&mut self) {
         if self.unread() > 0 {
             let path = self.send_conditions();
-            self.pending
-                .wake(self.sender.on_stalemate(&self.account, path));
+            self.pending.wake(self.buffers.on_stalemate(path));
         }
-        if !self.sender.on_zero_window() {
+        if !self.buffers.sender.on_zero_window() {
             self.reach.request_probe();
         }
     }
@@ -169,28 +168,26 @@ impl Connection {
     /// Handles the housekeeping timer. It checks for a stall, wakes a writer that lacked memory,
     /// and frees the buffers of an idle connection.
     fn fire_housekeeping(&mut self, now: Time) {
-        self.check_stall(now);
-        self.pending.wake(self.sender.retry_memory());
+        if let Some(since) = self.buffers.check_stall(now) {
+            self.pending.rare().stalled = Some(since);
+        }
+        self.pending.wake(self.buffers.sender.retry_memory());
         let due = self.reach.progress().heard_at + HOUSEKEEPING_DELAY;
         if now < due {
             self.timers.set(Timer::Rest, due);
             return;
         }
         self.shrink();
-        self.receiver.on_idle(&mut self.account);
-        self.sender.on_idle(&self.account, self.send_conditions());
-        if self.stall.is_watched() {
+        self.buffers.on_idle(self.send_conditions());
+        if self.buffers.is_watched() {
             self.timers.set(Timer::Rest, now + HOUSEKEEPING_DELAY);
         }
     }
 
     /// Frees unused buffer capacity.
     pub(in crate::connection) fn shrink(&mut self) {
-        self.sender.shrink();
-        self.receiver.shrink();
-        (self.fec.schedule, self.fec.restorer) = (None, None);
+        self.buffers.shrink();
         self.recovery.rest();
-        self.account.trim(self.memory());
     }
 
     // --- setting timers ---
@@ -204,11 +201,11 @@ impl Connection {
     /// Starts the zero-window timer, unless it is running. It begins at one PTO, and doubles with
     /// each probe (RFC 9293 s3.8.6.1).
     pub(in crate::connection) fn arm_zero_window(&mut self, now: Time) {
-        let first = match self.sender.is_peer_short() {
+        let first = match self.buffers.sender.is_peer_short() {
             true => self.recovery.pto().max(OVERLOADED_PROBE_MIN),
             false => self.recovery.pto(),
         };
-        let wait = first.saturating_mul(1 << self.sender.window_probes().min(16));
+        let wait = first.saturating_mul(1 << self.buffers.sender.window_probes().min(16));
         self.timers
             .set_if_stopped(Timer::ZeroWindow, now + wait.min(BACKOFF_MAX));
     }

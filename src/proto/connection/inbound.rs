@@ -27,9 +27,8 @@ use super::{Connection, Phase};
 use crate::error::{CloseReason, PeerFault, ResetCode};
 use crate::fec::Repair;
 use crate::handshake::Handshake;
-use crate::limits::heap_total;
 use crate::reach::{Carrier, PacketInfo, Reach};
-use crate::stream::{Receiver, Refusal};
+use crate::stream::Refusal;
 use crate::time::Time;
 use crate::wire::{Body, Data, Meta, Packet, PacketNumber, ProbeKind, Slab, len_u64};
 
@@ -66,13 +65,13 @@ impl Connection {
     /// of copying their data.
     #[inline]
     pub(crate) fn begin_receive_batch(&mut self, slab: &Arc<Slab>, len: usize) {
-        self.receiver.begin_batch(slab, len);
+        self.buffers.receiver.begin_batch(slab, len);
     }
 
     /// Ends the receive batch that [`Connection::begin_receive_batch`] started.
     #[inline]
     pub(crate) fn end_receive_batch(&mut self) {
-        self.receiver.end_batch();
+        self.buffers.receiver.end_batch();
     }
 
     /// Handles an unencrypted datagram of `len` bytes whose checksum has been verified.
@@ -157,7 +156,7 @@ impl Connection {
         }
         let number = self.acks.expand(packet.pn);
         if self.acks.status(number) == PacketStatus::Duplicate {
-            self.counters.packets_duplicate = self.counters.packets_duplicate.saturating_add(1);
+            self.stats.on_duplicate();
             self.acks.schedule_now();
             return;
         }
@@ -165,7 +164,7 @@ impl Connection {
         // No correct sender skips more than `NUMBER_AHEAD_MAX` packet numbers. The limits also keep
         // packet numbers from overflowing.
         if number.since(self.acks.largest()) > NUMBER_AHEAD_MAX || number.get() >= NUMBER_MAX {
-            self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(1);
+            self.stats.on_rejected(1);
             return;
         }
         // A trial says nothing about the route in use. It gets no ACK either, because its
@@ -182,7 +181,7 @@ impl Connection {
                 .process_numbered(now, ingress, packet, number, len)
                 .is_err()
             {
-                self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(1);
+                self.stats.on_rejected(1);
                 return;
             }
             self.on_peer_packet(now);
@@ -226,7 +225,7 @@ impl Connection {
         };
         let srtt = self.recovery.rtt().smoothed_nanos();
         self.acks
-            .on_received(now, received, srtt, self.receiver.window());
+            .on_received(now, received, srtt, self.buffers.receiver.window());
         if let Body::Data(data) = &packet.body {
             self.arm_housekeeping(now);
             let is_last = packet.flags.push || packet.flags.fin;
@@ -271,7 +270,9 @@ impl Connection {
                 });
                 Ok(AckDue::Now)
             }
-            Body::Dgram { id, payload } if self.fec.codes.is_some() && Repair::is_marked(*id) => {
+            Body::Dgram { id, payload }
+                if self.buffers.fec.codes().is_some() && Repair::is_marked(*id) =>
+            {
                 self.process_repair(now, *id, payload)
             }
             Body::Dgram { payload, .. } if self.process_datagram(payload) => Ok(AckDue::Soon),
@@ -282,8 +283,7 @@ impl Connection {
 
     #[inline(always)]
     fn process_data(&mut self, data: &Data<'_>, fin: bool) -> Result<AckDue, Rejected> {
-        let (receiver, reserve) = self.receiving();
-        let received = receiver.on_data(data, fin, reserve);
+        let received = self.buffers.on_data(data, fin);
         let received = received.map_err(|refusal| {
             match refusal {
                 Refusal::NoRoom => self.acks.on_dropped(),
@@ -298,35 +298,21 @@ impl Connection {
         if received.is_out_of_order {
             // A gap suggests a loss, to which the peer may respond with FEC repair packets. Keep
             // recent data, because decoding them needs it.
-            self.receiver
-                .keep_history(self.is_fec_useful() && self.account.has_spare_share());
+            self.buffers
+                .receiver
+                .keep_history(self.is_fec_useful() && self.buffers.has_spare_share());
         }
-        if self.receiver.is_complete() {
+        if self.buffers.receiver.is_complete() {
             self.ending.on_peer_fin();
         }
         if self.ending.is_released() && received.has_new_bytes {
             self.ending.on_unread_data();
-            self.pending.wake(self.receiver.abandon());
+            self.pending.wake(self.buffers.receiver.abandon());
         }
         // A steady sender requests enough ACKs to follow the gaps in between.
         let is_urgent = received.is_urgent
             || (received.is_among_gaps && (!self.acks.is_steady() || self.acks.next_proves_loss()));
         Ok(if is_urgent { AckDue::Now } else { AckDue::Soon })
-    }
-
-    /// Returns the receiver, and the function with which it reserves memory.
-    #[inline(always)]
-    fn receiving(&mut self) -> (&mut Receiver, impl FnOnce(usize) -> bool) {
-        let reserve = |memory: usize| {
-            let others = [
-                self.sender.memory(),
-                self.datagrams.memory(),
-                self.fec.memory(),
-            ];
-            self.account
-                .admits(memory.saturating_add(heap_total(others)))
-        };
-        (&mut self.receiver, reserve)
     }
 
     #[inline(always)]

@@ -25,7 +25,6 @@
 //! `size`, and less than the last entry of `refused`.
 
 mod below_base;
-mod local;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -39,7 +38,7 @@ use crate::wire::PacketNumber;
 /// The initial maximum datagram size in bytes (RFC 8899 s5.1.2, BASE_PLPMTU).
 const BASE: u16 = 1_200;
 /// The lowest value to which the maximum datagram size can fall (RFC 8899 s5.1.2, MIN_PLPMTU).
-const FLOOR: u16 = 548;
+pub(super) const FLOOR: u16 = 548;
 /// The first size to probe: Ethernet's 1,500 bytes less the IP and UDP headers.
 const ETHERNET_V4: u16 = 1_472;
 const ETHERNET_V6: u16 = 1_452;
@@ -212,7 +211,7 @@ impl Mtu {
     }
 
     /// Returns whether the next probe tests for a black hole, rather than for a larger size.
-    fn is_size_suspect(&self) -> bool {
+    pub(super) fn is_size_suspect(&self) -> bool {
         matches!(
             self.suspicion,
             Suspicion::Testing { .. } | Suspicion::Checking

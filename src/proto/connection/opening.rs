@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::ack::Acks;
 use super::mtu::Mtu;
-use super::{Connection, Ingress, Peer, Phase};
+use super::{Connection, Ingress, Phase};
 use crate::error::ResetCode;
 use crate::fec::Codes;
 use crate::handshake::{Action, Answer, Context, Established, FragmentSet, Handshake};
@@ -38,8 +38,8 @@ impl Connection {
         let mut cx = Context {
             now,
             config: &self.config,
-            remote: self.remote,
-            window: Window::saturating(self.receiver.window()),
+            remote: self.ids.remote(),
+            window: Window::saturating(self.buffers.receiver.window()),
             is_open: self.phase == Phase::Open,
             is_over_tcp: self.reach.routing.is_over_tcp(),
             may_fall_back: self.reach.may_fall_back(),
@@ -102,7 +102,7 @@ impl Connection {
             return;
         };
         let from = match answer {
-            Answer::SynAck { .. } => self.remote,
+            Answer::SynAck { .. } => self.ids.remote(),
             Answer::Fragment { .. } => ingress.meta.from,
         };
         self.with_reach(now, |reach, cx| {
@@ -138,19 +138,17 @@ impl Connection {
         let params = established.peer;
         self.phase = Phase::Open;
         self.keys = established.keys.map(AssertUnwindSafe);
-        self.peer = Some(Peer {
-            cid: params.cid,
-            incarnation: params.incarnation,
-            has_tcp: params.has(Options::TCP),
-        });
+        self.ids.on_established(&params);
         self.acks = Acks::new(params.first, self.config.max_ack_delay());
-        self.pending.wake(self.sender.open(params.window));
+        self.pending.wake(self.buffers.sender.open(params.window));
         self.mtu = Mtu::new(
-            self.remote,
+            self.ids.remote(),
             params.max_datagram,
             self.config.udp_payload_max(),
         );
-        self.datagrams.peer_max = params.dgram_max.unwrap_or(0);
+        self.buffers
+            .datagrams
+            .set_peer_max(params.dgram_max.unwrap_or(0));
         if let Some(rtt) = params.rtt {
             self.recovery.on_handshake_rtt(rtt);
         }
@@ -167,8 +165,7 @@ impl Connection {
             self.acks.allow_steady();
             self.recovery.allow_steady_acks();
         }
-        if params.has(Options::ECN_FEEDBACK) {
-            self.counts_marks = true;
+        if self.ids.counts_marks() {
             self.recovery.start_ecn();
         }
         if self.reach.routing.is_over_tcp() {
@@ -176,10 +173,10 @@ impl Connection {
         }
         let has = |feature| self.config.fec() && params.has(feature);
         if has(Options::REPAIR) && has(Options::SLIDING) {
-            self.fec.codes = Some(Codes::Sliding);
+            self.buffers.fec.enable(Codes::Sliding);
             self.recovery.allow_late_repair_acks();
         } else if has(Options::REPAIR) {
-            self.fec.codes = Some(Codes::Block);
+            self.buffers.fec.enable(Codes::Block);
         }
         let peer_idle_timeout = params.idle_timeout.filter(|timeout| !timeout.is_zero());
         let idle_timeout = shorter(self.config.idle_timeout(), peer_idle_timeout);

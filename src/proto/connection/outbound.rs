@@ -11,6 +11,7 @@ mod coalesce;
 mod data;
 mod drained;
 mod header;
+mod imm;
 mod packet_run;
 mod plan;
 mod repair;
@@ -84,7 +85,7 @@ impl Connection {
     #[inline(always)]
     fn settle_memory(&mut self) {
         if !self.acks.is_pending() {
-            self.account.settle(self.memory());
+            self.buffers.settle();
         }
     }
 
@@ -129,8 +130,12 @@ impl Connection {
         if self.phase != Phase::Open || self.reach.routing.is_over_tcp() || self.is_local() {
             return None;
         }
-        Some(match self.sender.has_lost() {
-            true => self.sender.end().since(self.sender.snd_una()),
+        Some(match self.buffers.sender.has_lost() {
+            true => self
+                .buffers
+                .sender
+                .end()
+                .since(self.buffers.sender.snd_una()),
             false => self.unsent(),
         })
     }
@@ -140,20 +145,21 @@ impl Connection {
     /// packets.
     #[inline(always)]
     fn record_limit(&mut self, now: Time, is_busy: bool) {
-        let is_done = self.phase == Phase::Closed || self.sender.half() == SendHalf::FinAcked;
+        let is_done =
+            self.phase == Phase::Closed || self.buffers.sender.half() == SendHalf::FinAcked;
         if is_done {
-            self.limits.end(now);
+            self.stats.on_sending_ended(now);
             return;
         }
         if !is_busy && self.is_amplification_limited() {
             // The anti-amplification limit leaves the path underused, so treat it as
             // application-limited.
-            self.limits.record(now, None);
+            self.stats.record_limit(now, None);
             return self.recovery.on_drained(now, Limit::Application);
         }
         let limit = if is_busy { None } else { self.limit(now) };
         if self.phase == Phase::Open {
-            self.limits.record(now, limit);
+            self.stats.record_limit(now, limit);
         }
         if let Some(limit) = limit {
             let is_held = self.recovery.is_held_below_capacity();
@@ -172,7 +178,7 @@ impl Connection {
         }
         match self.next_in_stream() {
             // Like a retransmission, a queued datagram is limited only by cwnd and pacing.
-            _ if self.datagrams.is_waiting() => {}
+            _ if self.buffers.datagrams.is_waiting() => {}
             Next::Nothing => return Some(Limit::Application),
             Next::Blocked => return Some(Limit::Window),
             Next::New if self.is_coalescing() => return Some(Limit::Application),
@@ -262,12 +268,12 @@ impl Connection {
 
     /// Returns the number of stream bytes sent at least once.
     pub fn sent(&self) -> u64 {
-        self.sender.snd_nxt().get()
+        self.buffers.sender.snd_nxt().get()
     }
 
     /// Returns the number of stream bytes written but not yet sent.
     pub fn unsent(&self) -> u64 {
-        self.sender.unsent()
+        self.buffers.sender.unsent()
     }
 
     /// Returns the bytes of all packets that are neither acknowledged nor declared lost.
@@ -280,26 +286,27 @@ impl Connection {
     /// flush it again afterwards.
     #[inline(always)]
     pub fn is_quiet(&self) -> bool {
-        let is_sending = self.sender.snd_nxt() < self.sender.end()
-            || self.sender.has_lost()
+        let is_sending = self.buffers.sender.snd_nxt() < self.buffers.sender.end()
+            || self.buffers.sender.has_lost()
             || self.fin_plan().is_some()
-            || self.datagrams.is_waiting();
+            || self.buffers.datagrams.is_waiting();
         !is_sending
-            && !self.receiver.has_read_report()
-            && !self.receiver.wants_update(self.mss(), &self.account)
-            && !self.stall.is_reported()
+            && !self.buffers.receiver.has_read_report()
+            && !self.buffers.wants_window_update(self.mss())
+            && !self.buffers.has_reported_stall()
     }
 
     /// Schedules an ACK if the window has opened, or once the application has read all data that an
     /// earlier ACK reported as unread. The peer may be waiting for either.
     #[inline(always)]
     fn schedule_updates(&mut self, now: Time) {
-        if self.receiver.wants_update(self.mss(), &self.account) {
+        if self.buffers.wants_window_update(self.mss()) {
             self.acks.schedule_now();
         }
         let peer_has_more = |highest| self.reach.peer_has_more(highest);
-        if self.receiver.take_read_report(peer_has_more) {
-            self.acks.schedule_update(now, self.receiver.window());
+        if self.buffers.receiver.take_read_report(peer_has_more) {
+            self.acks
+                .schedule_update(now, self.buffers.receiver.window());
         }
     }
 
@@ -332,8 +339,9 @@ impl Connection {
             .filter(|_| self.probes_due == 1)
             .unwrap_or(self.mtu.timeout_probe_size(timeouts));
         let size = usize::from(size.min(self.datagram_size()));
-        let in_flight = self.sender.snd_una() < self.sender.snd_nxt();
-        let unsent = self.sender.end().min(self.sender.limit()) > self.sender.snd_nxt();
+        let in_flight = self.buffers.sender.snd_una() < self.buffers.sender.snd_nxt();
+        let unsent = self.buffers.sender.end().min(self.buffers.sender.limit())
+            > self.buffers.sender.snd_nxt();
         let built = if self.reach.routing.is_over_tcp() {
             self.build_liveness(now, size, batch)
         } else if timeouts > DATA_TIMEOUTS_MAX && self.is_confirmed() {
@@ -349,7 +357,7 @@ impl Connection {
             self.build_data(now, Plan::New, size, batch)
         } else if in_flight {
             self.build_data(now, Plan::TimeoutProbe, size, batch)
-        } else if self.sender.half() == SendHalf::FinSent || self.fin_plan().is_some() {
+        } else if self.buffers.sender.half() == SendHalf::FinSent || self.fin_plan().is_some() {
             self.build_data(now, Plan::Fin, size, batch)
         } else {
             self.build_liveness(now, size, batch)
@@ -375,7 +383,7 @@ impl Connection {
         let with_ack =
             matches!(reason, ProbeReason::Request | ProbeReason::LateData) || self.owes_ack();
         let ack = with_ack.then(|| ack_within(now, size));
-        let mut packet = match self.sender.remainder_end() {
+        let mut packet = match self.buffers.sender.remainder_end() {
             None => self.start_packet(room, Kind::Probe, ack),
             Some(end) => {
                 let mut packet = self.start_packet(room, Kind::Data, ack);
@@ -464,7 +472,8 @@ impl Connection {
             true => 0,
             false => u16::try_from(len).unwrap_or(u16::MAX),
         };
-        let last = self.sender.snd_nxt() == self.sender.end() && !self.sender.has_lost();
+        let last = self.buffers.sender.snd_nxt() == self.buffers.sender.end()
+            && !self.buffers.sender.has_lost();
         if contents.mtu_probe.is_none() {
             self.mtu.on_sent(number, size);
         }
@@ -491,10 +500,10 @@ impl Connection {
     /// not.
     fn follows_unacknowledged(&self, contents: &Contents) -> bool {
         let before = match &contents.data {
-            data if data.is_empty() => self.sender.snd_nxt(),
+            data if data.is_empty() => self.buffers.sender.snd_nxt(),
             data => data.start,
         };
-        contents.repair || self.sender.snd_una() < before
+        contents.repair || self.buffers.sender.snd_una() < before
     }
 }
 

@@ -63,14 +63,11 @@ impl Connection {
     /// packets keeps its recent data for them, until its peer has been silent for a second.
     #[inline(always)]
     pub fn idle_since(&self) -> Option<Time> {
-        let is_idle = self.sender.snd_una() == self.sender.end()
+        let is_idle = self.buffers.is_empty()
             && !self.acks.is_pending()
-            && self.receiver.read_offset() == self.receiver.highest()
-            && self.datagrams.is_empty()
             && !self.is_in_flight()
             && self.is_confirmed()
             && self.pending.is_empty()
-            && self.fec.restorer.is_none()
             && self.recovery.may_pack();
         is_idle.then_some(self.reach.progress().active_at())
     }
@@ -103,7 +100,7 @@ impl Connection {
         Packed {
             serialized,
             config: self.config.clone(),
-            account: IdleAccount::new(std::mem::take(&mut self.account)),
+            account: self.buffers.pack_account(),
             shared_peer: self.recovery.shared_peer().take(),
             handshake: self.handshake.take(),
             keys: self.keys.take(),
@@ -114,13 +111,13 @@ impl Connection {
 impl Packed {
     /// Restores the connection.
     #[inline]
-    pub fn unpack(mut self) -> Connection {
+    pub fn unpack(self) -> Connection {
         let mut connection: Connection =
             postcard::from_bytes(&self.serialized).expect("`pack` wrote these bytes");
         let choice = self.config.congestion().clone();
         connection.recovery.on_unpacked(choice);
         connection.config = self.config;
-        connection.account = self.account.take();
+        connection.buffers.unpack_account(self.account);
         *connection.recovery.shared_peer() = self.shared_peer;
         connection.handshake = self.handshake;
         connection.keys = self.keys;

@@ -31,7 +31,7 @@ impl Connection {
 
     #[inline(never)]
     pub(super) fn situation(&self) -> Situation {
-        let has_unacked = self.sender.snd_una() < self.sender.snd_nxt();
+        let has_unacked = self.buffers.sender.snd_una() < self.buffers.sender.snd_nxt();
         Situation {
             now: self.latest,
             stage: match self.phase {
@@ -43,12 +43,9 @@ impl Connection {
             },
             is_secure: self.is_secure(),
             is_loopback: self.reach.routing.is_loopback(),
-            peer_has_tcp: match self.peer {
-                Some(peer) => peer.has_tcp,
-                None => {
-                    self.handshake_is(|it| it.tls_peer().is_some_and(|it| it.has(Options::TCP)))
-                }
-            },
+            peer_has_tcp: self.ids.peer_has_tcp().unwrap_or_else(|| {
+                self.handshake_is(|it| it.tls_peer().is_some_and(|it| it.has(Options::TCP)))
+            }),
             pto: self.recovery.pto(),
             srtt: self.recovery.rtt().srtt(),
             min_rtt: self.recovery.rtt().min_rtt(),
@@ -56,7 +53,7 @@ impl Connection {
             next_number: self.recovery.next_number(),
             has_data: self.has_data_outstanding(),
             is_all_acked: self.is_all_acked(),
-            awaits_stream_ack: has_unacked && !self.sender.is_peer_short(),
+            awaits_stream_ack: has_unacked && !self.buffers.sender.is_peer_short(),
             is_released: self.ending.is_released(),
             inbound: self.inbound(),
             data_pause_max: self.acks.pause_max(),
@@ -70,10 +67,10 @@ impl Connection {
     #[inline(always)]
     pub(super) fn inbound(&self) -> Inbound {
         Inbound {
-            rcv_nxt: self.receiver.rcv_nxt(),
-            highest: self.receiver.highest(),
-            is_complete: self.receiver.is_complete(),
-            is_blocked: self.receiver.blocks_peer(),
+            rcv_nxt: self.buffers.receiver.rcv_nxt(),
+            highest: self.buffers.receiver.highest(),
+            is_complete: self.buffers.receiver.is_complete(),
+            is_blocked: self.buffers.receiver.blocks_peer(),
         }
     }
 
@@ -81,7 +78,7 @@ impl Connection {
     #[inline]
     pub(super) fn has_data_outstanding(&self) -> bool {
         !self.is_all_acked()
-            || self.datagrams.is_waiting()
+            || self.buffers.datagrams.is_waiting()
             || self.reach.progress().has_unacked_datagram
     }
 
@@ -96,7 +93,7 @@ impl Connection {
     #[cold]
     pub(super) fn apply(&mut self, now: Time, action: Action) {
         if matches!(action, Action::Rebound | Action::Moved(_)) {
-            self.counters.failovers = self.counters.failovers.saturating_add(1);
+            self.stats.on_failover();
             self.recovery.share_move(now);
         }
         match action {
@@ -149,14 +146,19 @@ impl Connection {
 
     /// Adapts the packet size and ECN to the transport of a new path.
     pub(super) fn apply_transport(&mut self) {
-        if self.phase != Phase::Open || !self.reach.routing.on_new_path(self.latest, self.remote) {
+        if self.phase != Phase::Open
+            || !self
+                .reach
+                .routing
+                .on_new_path(self.latest, self.ids.remote())
+        {
             return;
         }
         if self.reach.routing.is_over_tcp() {
             self.mtu.use_tcp_size();
             self.recovery.set_mtu(self.mtu.size());
             self.recovery.stop_ecn();
-        } else if self.counts_marks {
+        } else if self.ids.counts_marks() {
             self.recovery.start_ecn();
         }
     }

@@ -46,25 +46,26 @@ impl Connection {
 
     /// Returns whether the peer is short of buffer space, and so probably serves many senders.
     pub fn is_peer_overloaded(&self) -> bool {
-        self.sender.is_peer_short()
+        self.buffers.sender.is_peer_short()
     }
 
     /// Describes the incoming stream. Returns `None` if it has ended.
     pub fn inflow(&self) -> Option<Inflow> {
         let is_open = self.phase == Phase::Open
             && !self.ending.is_failed()
-            && self.receiver.half().final_size().is_none();
+            && self.buffers.receiver.half().final_size().is_none();
         is_open.then(|| Inflow {
-            received: self.receiver.highest().get(),
-            window_end: self.receiver.window_end(&self.account).get(),
-            has_more: self.reach.peer_has_more(self.receiver.highest()),
+            received: self.buffers.receiver.highest().get(),
+            window_end: self.buffers.window_end().get(),
+            has_more: self.reach.peer_has_more(self.buffers.receiver.highest()),
             min_rtt: self.min_rtt_or_loopback(),
         })
     }
 
     /// Asks the peer to send no new data from stream offset `limit` on. `None` lifts the limit.
     pub fn limit_inflow(&mut self, limit: Option<u64>) {
-        self.receiver
+        self.buffers
+            .receiver
             .set_limit(limit.map(|limit| Offset::ZERO.plus(limit)));
     }
 }

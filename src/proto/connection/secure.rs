@@ -42,8 +42,8 @@ impl Connection {
         };
         match keys.open(datagram) {
             Ok(()) => return true,
-            Err(Refusal::Replayed) => self.counters.packets_duplicate += 1,
-            Err(Refusal::Forged) => self.counters.packets_rejected += 1,
+            Err(Refusal::Replayed) => self.stats.on_duplicate(),
+            Err(Refusal::Forged) => self.stats.on_rejected(1),
             Err(Refusal::TooManyForged) => self.fail(local_failure("too many packets were forged")),
         }
         false
@@ -84,7 +84,7 @@ impl Connection {
         if let Some(keys) = &mut self.keys {
             keys.on_ack(|| {
                 let (block, sent) = (packet.ack.as_ref()?, self.recovery.next_number().prev());
-                let largest = block.expand(sent, self.local_first).ok()?.largest();
+                let largest = block.expand(sent, self.ids.local_first()).ok()?.largest();
                 (largest <= sent).then_some(largest)
             });
         }
@@ -109,13 +109,13 @@ impl Connection {
             (Phase::Opening, _) => self.on_handshake_packet(now, ingress, packet, len),
             (Phase::Open, &Body::Dgram { id, payload }) if TlsPacket::of(id).is_some() => {
                 if TlsPacket::of(id) == Some(TlsPacket::Fragment) {
-                    self.counters.packets_duplicate += 1;
+                    self.stats.on_duplicate();
                 }
                 self.with_handshake(now, |it, cx| it.on_fragment(id, payload, cx));
             }
-            (Phase::Open, Body::Syn(_) | Body::SynAck(_)) => self.counters.packets_duplicate += 1,
+            (Phase::Open, Body::Syn(_) | Body::SynAck(_)) => self.stats.on_duplicate(),
             (Phase::Open, Body::Unknown) => self.on_unknown(ingress, packet.pn),
-            (Phase::Open, _) => self.counters.packets_rejected += 1,
+            (Phase::Open, _) => self.stats.on_rejected(1),
         }
     }
 

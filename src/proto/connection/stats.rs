@@ -1,196 +1,73 @@
-//! Read-only accessors and statistics of a connection.
+//! What a connection counts about itself.
 
-pub(super) mod info;
-pub(super) mod limits;
+mod limits;
 
-use std::net::SocketAddr;
+use serde::{Deserialize, Serialize};
 
-use super::stats::info::Info;
-use super::stats::info::Load;
-use super::tcp_state::{self, TcpState};
-use super::{Connection, Phase};
-use crate::config::Config;
-use crate::error::ResetCode;
-use crate::handshake::Handshake;
-use crate::limits::heap_total;
-use crate::recovery::RecoverySnapshot;
-use crate::stream::SendHalf;
+use self::limits::{Limits, Spent};
+use crate::recovery::Limit;
 use crate::time::Time;
-use crate::wire::ConnectionId;
 
-impl Connection {
-    /// Returns whether the handshake has completed and the connection has not failed since.
-    pub fn is_open(&self) -> bool {
-        self.phase != Phase::Opening && !self.ending.is_failed()
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[repr(C)] // Only `limits` changes with every packet.
+pub(super) struct Stats {
+    limits: Limits,
+    counters: Counters,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Counters {
+    pub bytes_retransmitted: u64,
+    pub packets_retransmitted: u64,
+    pub packets_duplicate: u64,
+    pub packets_rejected: u64,
+    pub failovers: u32,
+    /// ACKs of packets or data that were never sent.
+    pub unsent_acks: u32,
+}
+
+impl Stats {
+    pub(super) fn counters(&self) -> &Counters {
+        &self.counters
     }
 
-    /// Returns whether the peer is known to have completed the handshake, and the connection is not
-    /// closed.
-    pub fn is_confirmed(&self) -> bool {
-        self.phase == Phase::Open && !self.handshake_is(Handshake::is_confirming)
+    pub(super) fn on_retransmitted(&mut self, bytes: u64) {
+        self.counters.packets_retransmitted += 1;
+        self.counters.bytes_retransmitted += bytes;
     }
 
-    /// Returns whether the connection ended with a reset or an error, even if that was already
-    /// reported.
-    pub fn is_failed(&self) -> bool {
-        self.ending.is_failed()
+    pub(super) fn on_duplicate(&mut self) {
+        self.counters.packets_duplicate = self.counters.packets_duplicate.saturating_add(1);
     }
 
-    /// Returns whether all written data, and the FIN if one is due, is acknowledged. After
-    /// [`Connection::release`], the queued datagrams must have been sent as well.
-    pub fn is_all_acked(&self) -> bool {
-        self.sender.is_all_acked() && !(self.ending.is_released() && self.datagrams.is_waiting())
+    pub(super) fn on_rejected(&mut self, packets: u64) {
+        self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(packets);
     }
 
-    /// Returns whether the peer has reported that its application has read all written data.
-    pub fn is_all_read_by_peer(&self) -> bool {
-        self.sender.is_all_read_by_peer()
+    pub(super) fn on_failover(&mut self) {
+        self.counters.failovers = self.counters.failovers.saturating_add(1);
     }
 
-    /// Returns whether the connection is closed, so that it processes no more packets from the
-    /// peer.
-    pub fn is_over(&self) -> bool {
-        self.phase == Phase::Closed
+    pub(super) fn on_ack_of_unsent(&mut self) {
+        self.counters.unsent_acks = self.counters.unsent_acks.saturating_add(1);
     }
 
-    /// Returns the connection's configuration.
-    pub fn config(&self) -> &Config {
-        &self.config
-    }
-
-    /// Returns the peer's address at the time of `connect` or `accept`.
-    pub fn remote(&self) -> SocketAddr {
-        self.remote
-    }
-
-    /// Returns the address that packets are sent to now, which changes if the peer moves.
-    pub fn current_remote(&self) -> SocketAddr {
-        self.reach.routing.route().remote
-    }
-
-    /// Returns this side's connection ID.
-    pub fn local_cid(&self) -> ConnectionId {
-        self.local_cid
-    }
-
-    /// Returns the peer's connection ID, once it is known.
-    pub fn peer_cid(&self) -> Option<ConnectionId> {
-        self.peer.map(|peer| peer.cid)
-    }
-
-    /// Returns the equivalent TCP state (RFC 9293 s3.3.2).
-    pub fn state(&self) -> TcpState {
-        match self.phase {
-            Phase::Opening => TcpState::SynSent,
-            Phase::Closed if self.ending.is_failed() => TcpState::Closed,
-            Phase::Open if !self.is_confirmed() && self.sender.half() == SendHalf::Open => {
-                TcpState::SynReceived
-            }
-            _ => tcp_state::tcp_state(
-                self.sender.half(),
-                self.receiver.half(),
-                self.ending.fin_order(),
-            ),
-        }
-    }
-
-    /// Returns the bytes of memory held by the stream buffers, the datagram queues and forward
-    /// error correction.
+    /// Records what limits the sender from `now` on. The first call starts the measurement.
     #[inline]
-    pub fn memory(&self) -> usize {
-        heap_total([
-            self.sender.memory(),
-            self.receiver.memory(),
-            self.datagrams.memory(),
-            self.fec.memory(),
-        ])
+    pub(super) fn record_limit(&mut self, now: Time, limit: Option<Limit>) {
+        self.limits.record(now, limit);
     }
 
-    /// Returns the part of [`Connection::info`] that is cheap enough to query for every packet.
-    pub fn load(&self) -> Load {
-        Load {
-            bytes_in_flight: self.recovery.bytes_in_flight(),
-            cwnd: self.recovery.cwnd(),
-            packets_sent: self.recovery.packets_sent(),
-            path_mtu: self.mtu.size(),
-        }
+    pub(super) fn on_sending_ended(&mut self, now: Time) {
+        self.limits.end(now);
     }
 
-    /// Returns the statistics of loss recovery, without those of a controller that is not in use.
-    pub(super) fn recovery_snapshot(&self) -> RecoverySnapshot {
-        let mut snapshot = self.recovery.snapshot();
-        if self.reach.routing.is_over_tcp() {
-            (snapshot.algorithm, snapshot.state) = ("kernel", "");
-            (snapshot.ssthresh, snapshot.pacing_rate) = (u64::MAX, 0);
-            snapshot.cwnd = self.send_conditions().cwnd;
-        }
-        snapshot
+    pub(super) fn limit(&self) -> Option<Limit> {
+        self.limits.current()
     }
 
-    /// Returns the connection's statistics, like `TCP_INFO`.
-    pub fn info(&self, now: Time) -> Info {
-        let (recovery, spent) = (self.recovery_snapshot(), self.limits.spent(now));
-        let unanswered = (self.has_data_outstanding() && self.is_in_flight())
-            .then(|| now - self.reach.progress().waiting_since);
-        let probing = self.reach.silent_since().map(|since| now - since);
-        Info {
-            state: self.state(),
-            transport: self.transport(),
-            srtt: recovery.srtt,
-            min_rtt: recovery.min_rtt,
-            latest_rtt: recovery.latest_rtt,
-            rttvar: recovery.rttvar,
-            cwnd: recovery.cwnd,
-            ssthresh: recovery.ssthresh,
-            bytes_in_flight: recovery.bytes_in_flight,
-            pacing_rate: recovery.pacing_rate,
-            congestion: recovery.algorithm,
-            congestion_state: recovery.state,
-            delivery_rate: recovery.delivery_rate,
-            time_sending: spent.total,
-            limited_by_application: spent.application,
-            limited_by_window: spent.window,
-            limited_by_cwnd: spent.cwnd,
-            limited_by_pacing: spent.pacing,
-            path_mtu: self.mtu.size(),
-            black_holes: self.mtu.black_holes(),
-            bytes_written: self.sender.end().get(),
-            bytes_sent: self.sender.bytes_sent(),
-            bytes_acked: self.sender.bytes_acked(),
-            bytes_retransmitted: self.counters.bytes_retransmitted,
-            bytes_received: self.receiver.rcv_nxt().get(),
-            bytes_unread: crate::wire::len_u64(self.receiver.unread()),
-            packets_sent: recovery.packets_sent,
-            packets_received: self.acks.packets(),
-            packets_acked: recovery.packets_acked,
-            packets_lost: recovery.packets_lost,
-            packets_spurious: recovery.packets_spurious,
-            ecn: recovery.ecn,
-            packets_marked: recovery.packets_marked,
-            packets_in_flight: recovery.packets_in_flight,
-            bytes_lost: recovery.bytes_lost,
-            bytes_spurious: recovery.bytes_spurious,
-            packets_retransmitted: self.counters.packets_retransmitted,
-            repair_bytes_sent: self.fec.bytes_sent,
-            losses_recovered: self.fec.recovered,
-            packets_duplicate: self.counters.packets_duplicate,
-            packets_rejected: self.counters.packets_rejected,
-            datagrams_sent: self.datagrams.counts().sent,
-            datagrams_lost: self.datagrams.counts().lost,
-            datagrams_unsent: self.datagrams.counts().unsent,
-            datagrams_received: self.datagrams.counts().received,
-            datagrams_unread: self.datagrams.counts().unread,
-            pto_count: recovery.pto_count,
-            unread_at_peer: self.sender.unread_at_peer(),
-            window: self.sender.limit().since(self.sender.snd_una()),
-            since_heard: now - self.reach.progress().heard_at,
-            oldest_unacked: self.recovery.oldest_in_flight().map(|sent| now - sent),
-            unanswered,
-            silence: unanswered.max(probing).unwrap_or_default(),
-            failovers: self.counters.failovers,
-            peer_incarnation: self.peer.and_then(|peer| peer.incarnation),
-            reset_code: self.ending.reset_code().map(ResetCode::get),
-            socket_drops: 0,
-        }
+    /// Returns how long each limit has blocked the sender.
+    pub(super) fn spent(&self, now: Time) -> Spent {
+        self.limits.spent(now)
     }
 }

@@ -39,7 +39,7 @@ impl Connection {
         let number = is_numbered(&packet.body).then(|| self.acks.expand(packet.pn));
         // An ACK block that covers unsent packets is traced without its ranges.
         let largest = self.recovery.next_number().prev();
-        let mut packet = seen(packet, number, len, largest, self.local_first);
+        let mut packet = seen(packet, number, len, largest, self.ids.local_first());
         packet.mark = meta.ecn;
         let fate = Fate::Dropped;
         self.recovery
@@ -48,8 +48,8 @@ impl Connection {
         Some(CountersBefore {
             is_numbered: number.is_some(),
             taken: self.acks.packets(),
-            duplicate: self.counters.packets_duplicate,
-            rejected: self.counters.packets_rejected,
+            duplicate: self.stats.counters().packets_duplicate,
+            rejected: self.stats.counters().packets_rejected,
         })
     }
 
@@ -58,9 +58,9 @@ impl Connection {
         let Some(before) = arrival else {
             return;
         };
-        let fate = if self.counters.packets_duplicate > before.duplicate {
+        let fate = if self.stats.counters().packets_duplicate > before.duplicate {
             Fate::Duplicate
-        } else if self.counters.packets_rejected > before.rejected
+        } else if self.stats.counters().packets_rejected > before.rejected
             || (before.is_numbered && self.acks.packets() == before.taken)
         {
             Fate::Dropped
@@ -135,7 +135,7 @@ impl Connection {
             congestion: snapshot.state,
             mtu: self.mtu.size(),
             ecn: ecn_name(snapshot.ecn),
-            limit: self.limits.current().map_or("", limit_name),
+            limit: self.stats.limit().map_or("", limit_name),
             remote: self.reach.routing.route().remote,
             transport: self.transport(),
             is_finished: self.phase == Phase::Closed && !self.ending.is_failed(),
@@ -165,14 +165,14 @@ impl Connection {
     fn params(&self) -> [Parameters; 2] {
         let own = Parameters {
             is_own: true,
-            window: self.receiver.window(),
+            window: self.buffers.receiver.window(),
             max_datagram: Some(self.config.udp_payload_max()),
             max_ack_delay: self.config.max_ack_delay(),
             idle_timeout: self.config.idle_timeout(),
         };
         let peer = Parameters {
             is_own: false,
-            window: self.sender.limit().get(),
+            window: self.buffers.sender.limit().get(),
             max_datagram: None,
             max_ack_delay: self.recovery.max_ack_delay(),
             idle_timeout: self.reach.idle_timeout(),

@@ -114,7 +114,7 @@ impl Peers {
             self.add_report(
                 now,
                 Key::of(peer, connection, origin),
-                connection.first_remote().ip(),
+                connection.remote().ip(),
                 absence,
             );
         }

@@ -710,7 +710,7 @@ fn idle_recovery_state_uses_little_memory() {
     assert!(script.recovery.in_flight.sent().memory() < 512);
     let log = size_of::<crate::trace::Log>();
     assert!(
-        size_of::<Recovery>() <= 904 + log,
+        size_of::<Recovery>() <= 904 + log + size_of::<Box<Outcome>>(),
         "{}",
         size_of::<Recovery>()
     );

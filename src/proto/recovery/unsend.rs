@@ -1,5 +1,5 @@
 //! Rolls back packets that the socket did not send, because they exceed the local MTU
-//! (`connection/mtu/local.rs`) or the host has lost its address. They then count as never sent.
+//! (`connection/path_mtu.rs`) or the host has lost its address. They then count as never sent.
 //!
 //! ```text
 //!   begin_batch   on_sent on_sent on_sent    unsend(2)

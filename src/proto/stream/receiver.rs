@@ -29,8 +29,8 @@ use crate::error::CloseReason;
 use crate::time::Time;
 use crate::wire::Offset;
 
-pub(crate) use self::data::Refusal;
-pub(crate) use self::window::{ReceiveConditions, SMALL_WINDOW, first_window};
+pub(crate) use self::data::{Received, Refusal};
+pub(crate) use self::window::{Advertisement, ReceiveConditions, SMALL_WINDOW, first_window};
 
 /// Owns all state of the incoming stream.
 #[derive(Debug, Serialize, Deserialize)]

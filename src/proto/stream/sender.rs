@@ -18,6 +18,7 @@ use super::{SendBuffer, SendCredit, SendHalf, Wake};
 use crate::config::Config;
 use crate::wire::{Offset, Window};
 
+pub(crate) use self::acks::Cumulative;
 pub(crate) use self::segments::Next;
 
 /// Owns all state of the outgoing stream.

@@ -7,6 +7,7 @@ mod coverage;
 mod docs;
 mod graph;
 mod imports;
+mod parts;
 mod rules;
 mod source;
 

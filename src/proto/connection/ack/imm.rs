@@ -132,12 +132,12 @@ impl Imm {
 
     /// Returns how many ACK packets are missing just before the one with this sequence number, or
     /// `None` if it is not the highest so far.
-    pub(super) fn missing_before(&self, number: u64) -> Option<u64> {
+    pub(in crate::connection) fn missing_before(&self, number: u64) -> Option<u64> {
         number.checked_sub(self.acks.newest)?.checked_sub(1)
     }
 
     /// Keeps the ACK packets that are missing before this one from counting as lost.
-    pub(super) fn excuse_gap_before(&mut self, number: u64) {
+    pub(in crate::connection) fn excuse_gap_before(&mut self, number: u64) {
         self.acks.newest = self.acks.newest.max(number.saturating_sub(1));
     }
 

@@ -22,9 +22,9 @@ impl Connection {
         };
         let next = self.recovery.next_number();
         let ranges = block
-            .expand(next.prev(), self.local_first)
+            .expand(next.prev(), self.ids.local_first())
             .map_err(|_| Rejected)?;
-        if ranges.largest() >= next || block.fields.ack_offset > self.sender.sent_end() {
+        if ranges.largest() >= next || block.fields.ack_offset > self.buffers.sender.sent_end() {
             return self.on_ack_of_unsent();
         }
         let AckFields { delay, ecn, .. } = block.fields;
@@ -47,8 +47,8 @@ impl Connection {
         }
         let packets = outcome.acked.len();
         if packets > 0 {
-            self.receiver.on_rtt_sample(now);
-            self.sender.tune(&self.account, self.send_conditions());
+            self.buffers.receiver.on_rtt_sample(now);
+            self.buffers.tune_sender(self.send_conditions());
             if self.recovery.has_measured_pause() {
                 if timeouts > 0 {
                     // Only a new RTT sample can show that the pause is over.
@@ -57,14 +57,14 @@ impl Connection {
                 // The peer may acknowledge its backlog in several parts.
                 let is_backlog =
                     is_in_first_step || timeouts > 0 && !self.recovery.has_ack_after_pause();
-                if is_backlog && block.fields.ack_offset < self.sender.sent_end() {
+                if is_backlog && block.fields.ack_offset < self.buffers.sender.sent_end() {
                     self.recovery.repeat_pause_probe();
                 }
             }
         }
-        let snd_una = self.sender.snd_una();
+        let snd_una = self.buffers.sender.snd_una();
         let largest_size = outcome.largest_size;
-        self.sender.before_ack(&self.account, || {
+        self.buffers.before_ack(|| {
             let rtt = self.recovery.rtt().expected_nanos();
             now.since(self.reach.progress().advanced_at.plus(rtt))
         });
@@ -76,9 +76,9 @@ impl Connection {
         self.process_cumulative(&block.fields);
         let acked = Acked {
             packets,
-            has_advanced: self.sender.snd_una() > snd_una,
+            has_advanced: self.buffers.sender.snd_una() > snd_una,
             is_peer_short: block.fields.dropped,
-            has_unacked_data: self.sender.snd_una() < self.sender.snd_nxt(),
+            has_unacked_data: self.buffers.sender.snd_una() < self.buffers.sender.snd_nxt(),
             has_flight: self.is_in_flight(),
         };
         self.reach.on_ack(now, via, acked);
@@ -90,8 +90,8 @@ impl Connection {
 
     /// Rejects an ACK of something that was never sent. Too many such ACKs reset the connection.
     fn on_ack_of_unsent(&mut self) -> Result<(), Rejected> {
-        self.unsent_acks = self.unsent_acks.saturating_add(1);
-        if self.unsent_acks > UNSENT_ACKS_MAX {
+        self.stats.on_ack_of_unsent();
+        if self.stats.counters().unsent_acks > UNSENT_ACKS_MAX {
             self.reset_for(PeerFault::AcknowledgedUnsent);
         }
         Err(Rejected)
@@ -115,7 +115,8 @@ impl Connection {
     fn apply_outcome(&mut self, outcome: &mut Outcome) {
         match &outcome.acked[..] {
             [only] if only.mtu_probe.is_none() && self.config.fast_paths => {
-                self.pending.wake(self.sender.on_acked(only.data.clone()));
+                self.pending
+                    .wake(self.buffers.sender.on_acked(only.data.clone()));
             }
             _ => self.free_acked(&outcome.acked),
         }
@@ -135,10 +136,8 @@ impl Connection {
             self.timers.stop(Timer::User);
         }
         self.probes_due = self.probes_due.max(std::mem::take(&mut outcome.probes));
-        let wake = {
-            let it = self.sending();
-            it.sender.poll_writer(it.path)
-        };
+        let (buffers, path) = self.sending();
+        let wake = buffers.sender.poll_writer(path);
         self.pending.wake(wake);
     }
 
@@ -156,10 +155,10 @@ impl Connection {
                 run.start = contents.data.start;
             } else {
                 let merged = std::mem::replace(&mut run, contents.data.clone());
-                self.pending.wake(self.sender.on_acked(merged));
+                self.pending.wake(self.buffers.sender.on_acked(merged));
             }
         }
-        self.pending.wake(self.sender.on_acked(run));
+        self.pending.wake(self.buffers.sender.on_acked(run));
     }
 
     #[cold]
@@ -167,9 +166,9 @@ impl Connection {
         for contents in outcome.lost.drain(..) {
             self.mtu
                 .on_data_lost(contents.data.end.since(contents.data.start));
-            self.sender.on_lost(contents.data, contents.fin);
+            self.buffers.sender.on_lost(contents.data, contents.fin);
             if contents.dgram {
-                self.datagrams.on_lost();
+                self.buffers.datagrams.on_lost();
             }
             if let Some(size) = contents.mtu_probe {
                 self.on_mtu_probe_lost(size);
@@ -183,13 +182,11 @@ impl Connection {
     /// Applies the cumulative fields of an ACK block: offset, window and unread count.
     #[inline(always)]
     fn process_cumulative(&mut self, fields: &AckFields) {
-        if fields.dropped != self.sender.is_peer_short() {
+        if fields.dropped != self.buffers.sender.is_peer_short() {
             self.pace_for_short_peer(fields.dropped);
         }
-        let effect = {
-            let it = self.sending();
-            it.sender.on_cumulative(fields, it.account, it.path)
-        };
+        let (buffers, path) = self.sending();
+        let effect = buffers.on_cumulative(fields, path);
         self.pending.wake(effect.wake);
         if effect.has_window_advanced {
             self.timers.stop(Timer::ZeroWindow);

@@ -27,7 +27,7 @@ impl Connection {
     ) {
         if self.is_secure() {
             let count = len_u64(packets.datagrams().len());
-            self.counters.packets_rejected = self.counters.packets_rejected.saturating_add(count);
+            self.stats.on_rejected(count);
         } else {
             self.process_packet_run(now, ingress, packets);
         }
@@ -42,8 +42,7 @@ impl Connection {
         let Some(number) = self.fast_path_number(ingress, packets) else {
             return self.handle_each(now, ingress, packets);
         };
-        let (receiver, reserve) = self.receiving();
-        let Some(wake) = receiver.on_run(packets, reserve) else {
+        let Some(wake) = self.buffers.on_run(packets) else {
             return self.handle_each(now, ingress, packets);
         };
         self.advance(now);
@@ -61,7 +60,7 @@ impl Connection {
         };
         let srtt = self.recovery.rtt().smoothed_nanos();
         self.acks
-            .on_received(now, received, srtt, self.receiver.window());
+            .on_received(now, received, srtt, self.buffers.receiver.window());
         self.arm_housekeeping(now);
         self.reach.on_data(now, count, None, &mut self.timers);
         self.expect_data(now);

@@ -19,16 +19,17 @@ impl Connection {
             Some(repair) => Incoming::Block(repair),
             None => Incoming::Sliding(SlidingRepair::parse(id, payload).ok_or(Rejected)?),
         };
-        let (range, has_memory) = (repair.range(), self.account.has_spare_share());
-        self.receiver.keep_history(has_memory);
+        let (range, has_memory) = (repair.range(), self.buffers.has_spare_share());
+        self.buffers.receiver.keep_history(has_memory);
         self.arm_housekeeping(now);
-        let stream = self.receiver.buffer();
-        let is_needed = !stream.has_received(range.clone()) && range.end <= self.receiver.edge();
+        let stream = self.buffers.receiver.buffer();
+        let is_needed =
+            !stream.has_received(range.clone()) && range.end <= self.buffers.receiver.edge();
         match repair.copy() {
             Some(copy) if is_needed => return self.on_restored(now, range.start, copy),
             None if has_memory => {
                 // Even symbols that are not needed show that the next ones will need the history.
-                let restorer = self.fec.restorer.get_or_insert_default();
+                let restorer = self.buffers.fec.restorer();
                 if let Some(Some((start, bytes))) =
                     is_needed.then(|| restorer.add(now, repair, stream))
                 {
@@ -37,7 +38,7 @@ impl Connection {
             }
             Some(_) | None => {}
         }
-        Ok(match self.fec.codes {
+        Ok(match self.buffers.fec.codes() {
             Some(Codes::Sliding) => AckDue::Late,
             Some(Codes::Block) | None => AckDue::Soon,
         })
@@ -59,7 +60,7 @@ impl Connection {
         let end = offset.plus_len(payload.len());
         self.reach.on_data(now, 1, Some(end), &mut self.timers);
         self.expect_data(now);
-        self.fec.recovered = self.fec.recovered.saturating_add(1);
+        self.buffers.fec.on_recovered();
         self.recovery
             .log()
             .record(now, || Event::Recovered(offset..end));

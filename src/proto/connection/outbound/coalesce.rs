@@ -20,12 +20,12 @@ impl Connection {
     /// Returns whether new data must wait for more writes to fill a batch.
     #[inline]
     pub(in crate::connection) fn is_coalescing(&self) -> bool {
-        let snd_nxt = self.sender.snd_nxt();
-        snd_nxt.since(self.sender.snd_una()) >= COALESCE_FLIGHT_MIN
+        let snd_nxt = self.buffers.sender.snd_nxt();
+        snd_nxt.since(self.buffers.sender.snd_una()) >= COALESCE_FLIGHT_MIN
             // This check spares most packets the computation of the exact batch size.
             && (1..len_u64(BATCH_BYTES_MAX)).contains(&self.unsent())
             && self.unsent() < self.batch_payload()
-            && !self.sender.half().is_shut()
+            && !self.buffers.sender.half().is_shut()
             && self.is_local()
     }
 

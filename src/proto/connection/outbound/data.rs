@@ -28,7 +28,7 @@ impl Connection {
         let tracked = number.since(self.recovery.oldest_tracked());
         // The peer may close the connection on receiving the FIN, so always include an ACK block,
         // in case earlier ones were lost.
-        let ending = self.sender.owes_fin();
+        let ending = self.buffers.sender.owes_fin();
         let with_ack = ending || self.is_probing_timeout() || self.owes_ack();
         let mut packet =
             self.start_packet(room, Kind::Data, with_ack.then(|| ack_within(now, size)));
@@ -41,10 +41,10 @@ impl Connection {
         let is_retransmission = plan != Plan::New && range.start < range.end;
         let ends_repair =
             is_retransmission && !matches!(self.next_in_stream(), Next::Lost | Next::New);
-        let push = self.sender.is_pushed_at(range.end);
+        let push = self.buffers.sender.is_pushed_at(range.end);
         // The writer needs this ACK to continue, and without PSH the peer would wait for more data.
-        let ends_buffer =
-            range.end == self.sender.end() && (!push || self.sender.buffer().free() == 0);
+        let ends_buffer = range.end == self.buffers.sender.end()
+            && (!push || self.buffers.sender.buffer().free() == 0);
         let imm = self.wants_imm(fin || ends_buffer || ends_repair, is_last_of_batch);
         let flags = Flags {
             fin,
@@ -54,7 +54,7 @@ impl Connection {
         };
         packet.flags(flags);
         let payload = packet.extend_payload(range_len(&range));
-        self.sender.buffer().copy(range.clone(), payload);
+        self.buffers.sender.buffer().copy(range.clone(), payload);
         let len = packet.finish();
         batch.push(len);
         self.on_data_sent(now, batch, len, range, flags);
@@ -68,18 +68,18 @@ impl Connection {
     /// Takes the range of stream bytes for the packet. It is empty for a FIN without data.
     fn take_range(&mut self, plan: Plan, max: usize) -> Option<Range<Offset>> {
         match plan {
-            Plan::Lost => self.sender.take_lost(max),
-            Plan::New => self.sender.take_new(max),
-            Plan::TimeoutProbe => self.sender.take_oldest(max),
-            Plan::Fin => Some(self.sender.end()..self.sender.end()),
+            Plan::Lost => self.buffers.sender.take_lost(max),
+            Plan::New => self.buffers.sender.take_new(max),
+            Plan::TimeoutProbe => self.buffers.sender.take_oldest(max),
+            Plan::Fin => Some(self.buffers.sender.end()..self.buffers.sender.end()),
             Plan::Datagram | Plan::Repair | Plan::FinCopy | Plan::Liveness | Plan::Ack => None,
         }
     }
 
     /// Returns whether a FIN is due and `range` ends the stream.
     fn carries_fin(&self, range: &Range<Offset>) -> bool {
-        let due = self.sender.owes_fin();
-        due && range.end == self.sender.end() && !self.datagrams.is_waiting()
+        let due = self.buffers.sender.owes_fin();
+        due && range.end == self.buffers.sender.end() && !self.buffers.datagrams.is_waiting()
     }
 
     fn on_data_sent(
@@ -90,12 +90,11 @@ impl Connection {
         data: Range<Offset>,
         flags: Flags,
     ) {
-        let is_repair = self.sender.on_sent(flags.fin) || flags.retransmitted;
+        let is_repair = self.buffers.sender.on_sent(flags.fin) || flags.retransmitted;
         if flags.retransmitted {
-            self.counters.packets_retransmitted += 1;
-            self.counters.bytes_retransmitted += len_u64(range_len(&data));
+            self.stats.on_retransmitted(len_u64(range_len(&data)));
         }
-        self.datagrams.on_stream_sent();
+        self.buffers.datagrams.on_stream_sent();
         self.reach.on_data_sent(self.arrived() > 0);
         self.arm_housekeeping(now);
         let contents = Contents {

@@ -44,7 +44,7 @@ impl Connection {
     fn on_nothing_to_send(&mut self, now: Time) {
         self.begin_batch(now);
         self.timers.stop(Timer::Pacing);
-        self.limits.record(now, Some(Limit::Application));
+        self.stats.record_limit(now, Some(Limit::Application));
         self.recovery.on_drained(now, Limit::Application);
         if self.recovery.log().is_on() {
             self.trace_changes(now);
@@ -54,11 +54,11 @@ impl Connection {
     /// Returns whether data, a timeout probe, a repair packet or the close may need attention.
     #[inline]
     pub(super) fn has_queued(&self) -> bool {
-        self.sender.snd_nxt() < self.sender.end()
-            || self.sender.has_lost()
-            || self.sender.half() != SendHalf::Open
+        self.buffers.sender.snd_nxt() < self.buffers.sender.end()
+            || self.buffers.sender.has_lost()
+            || self.buffers.sender.half() != SendHalf::Open
             || self.ending.is_released()
-            || self.datagrams.is_waiting()
+            || self.buffers.datagrams.is_waiting()
             || self.probes_due > 0
             || (self.recovery.has_recent_loss() && self.may_need_repair())
     }

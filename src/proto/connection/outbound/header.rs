@@ -35,7 +35,7 @@ impl Connection {
         kind: Kind,
         ack: Option<WithAck>,
     ) -> PacketBuilder<'b> {
-        let dcid = self.peer.map(|peer| peer.cid);
+        let dcid = self.ids.peer_cid();
         let mut packet = PacketBuilder::new(room, kind, dcid, number);
         if self.keys.is_some() {
             packet.reserve_tag();
@@ -73,9 +73,9 @@ impl Connection {
 
     #[inline(always)]
     fn put_ack(&mut self, packet: &mut PacketBuilder<'_>, WithAck { now, reserve }: WithAck) {
-        let was_blocked = self.receiver.blocks_peer();
-        let stream = self.receiver.advertise(self.mss(), &self.account);
-        if was_blocked && !self.receiver.blocks_peer() {
+        let was_blocked = self.buffers.receiver.blocks_peer();
+        let stream = self.buffers.advertise(self.mss());
+        if was_blocked && !self.buffers.receiver.blocks_peer() {
             self.expect_data(now);
         }
         let fields = AckFields {
@@ -84,7 +84,7 @@ impl Connection {
             ack_offset: stream.ack_offset,
             window: stream.window,
             unread: stream.unread,
-            ecn: self.acks.ecn_counts().filter(|_| self.counts_marks),
+            ecn: self.acks.ecn_counts().filter(|_| self.ids.counts_marks()),
         };
         match self.acks.only_range() {
             Some(range) => packet.ack(&fields, std::iter::once(range), reserve),

@@ -24,20 +24,22 @@ impl Connection {
             return;
         }
         let first = self.recovery.next_number();
-        let start = self.sender.snd_nxt();
+        let start = self.buffers.sender.snd_nxt();
         let (payload, size) = (usize::from(before.payload_len), self.datagram_size());
         let (mut number, mut plain) = (first, before);
         for _ in 0..count {
             plain = plain.next();
-            let (Some(room), Some(range)) =
-                (batch.room(size.into()), self.sender.take_new(payload))
-            else {
+            let (Some(room), Some(range)) = (
+                batch.room(size.into()),
+                self.buffers.sender.take_new(payload),
+            ) else {
                 unreachable!("the run was checked to have space and data");
             };
             let mut packet = self.start_numbered(number, room, Kind::Data, None);
             packet.aux(plain.tracked);
             packet.offset(plain.offset.get());
-            self.sender
+            self.buffers
+                .sender
                 .buffer()
                 .copy(range, packet.extend_payload(payload));
             let len = packet.finish();
@@ -68,15 +70,15 @@ impl Connection {
         }
         let (payload, size) = (u64::from(before.payload_len), self.datagram_size());
         let is_uniform = payload + len_u64(self.overhead()) == u64::from(size)
-            && !self.datagrams.is_waiting()
+            && !self.buffers.datagrams.is_waiting()
             && !self.reach.path().is_unvalidated();
         if !is_uniform {
             return 0;
         }
-        let snd_nxt = self.sender.snd_nxt();
+        let snd_nxt = self.buffers.sender.snd_nxt();
         // Leave the last written byte to the normal path, because its packet may need PSH or FIN.
-        let unsent = self.sender.end().since(snd_nxt).saturating_sub(1);
-        let window = self.sender.limit().since(snd_nxt);
+        let unsent = self.buffers.sender.end().since(snd_nxt).saturating_sub(1);
+        let window = self.buffers.sender.limit().since(snd_nxt);
         let bytes = unsent.min(window.saturating_sub(self.mss()));
         // Leave the last packet of the batch to the normal path, because it may need IMM.
         let room = len_u64(batch.room_for_more(size.into()).saturating_sub(1)).min(bytes / payload);

@@ -42,11 +42,13 @@ impl Connection {
             return Some(Plan::TimeoutProbe);
         }
         let data = self.stream_plan(now, batch);
-        let data = match self.datagrams.is_waiting() && self.is_datagram_next(data.is_some()) {
-            true => Some(Plan::Datagram),
-            false => data,
-        };
-        let is_drained = data.is_none() && self.sender.snd_nxt() == self.sender.end();
+        let data =
+            match self.buffers.datagrams.is_waiting() && self.is_datagram_next(data.is_some()) {
+                true => Some(Plan::Datagram),
+                false => data,
+            };
+        let is_drained =
+            data.is_none() && self.buffers.sender.snd_nxt() == self.buffers.sender.end();
         let has_loss = self.recovery.has_recent_loss();
         let repair = has_loss
             .then(|| self.repair_plan(now, is_drained))
@@ -77,7 +79,7 @@ impl Connection {
                 if !self.is_in_flight() {
                     self.arm_zero_window(now);
                 }
-                // Nothing else detects a stall of the blocked data (`memory/stall.rs`).
+                // Nothing else detects a stall of the blocked data (`buffers/stall.rs`).
                 self.arm_housekeeping(now);
                 None
             }
@@ -86,15 +88,17 @@ impl Connection {
 
     #[inline(always)]
     pub(in crate::connection) fn next_in_stream(&self) -> Next {
-        self.sender
+        self.buffers
+            .sender
             .next(|| self.mss().saturating_sub(len_u64(self.overhead())))
     }
 
     /// Plans the FIN, which needs no space in the peer's window. It is sent after all stream data
     /// and all queued datagrams, because a receiver stops waiting for datagrams at the FIN.
     pub(super) fn fin_plan(&self) -> Option<Plan> {
-        let sent_all = self.sender.snd_nxt() == self.sender.end() && !self.datagrams.is_waiting();
-        (self.sender.half() == SendHalf::FinQueued && sent_all).then_some(Plan::Fin)
+        let sent_all = self.buffers.sender.snd_nxt() == self.buffers.sender.end()
+            && !self.buffers.datagrams.is_waiting();
+        (self.buffers.sender.half() == SendHalf::FinQueued && sent_all).then_some(Plan::Fin)
     }
 
     /// Returns when cwnd and the pacer allow a packet of `size` bytes, given how much data is
@@ -109,7 +113,7 @@ impl Connection {
                 false => Admission::AwaitAck,
             };
         }
-        let waiting = if self.sender.has_lost() {
+        let waiting = if self.buffers.sender.has_lost() {
             u64::MAX
         } else {
             self.unsent().saturating_add(len_u64(self.overhead()))
@@ -123,10 +127,12 @@ impl Connection {
         let full = self.datagram_size();
         let size = match plan {
             Plan::Lost => u16::try_from(
-                len_u64(self.overhead()) + ACK_BLOCK_MAX + self.sender.buffer().next_lost_len(),
+                len_u64(self.overhead())
+                    + ACK_BLOCK_MAX
+                    + self.buffers.sender.buffer().next_lost_len(),
             )
             .map_or(full, |size| size.min(full)),
-            Plan::Datagram => u16::try_from(self.overhead() + self.datagrams.next_len())
+            Plan::Datagram => u16::try_from(self.overhead() + self.buffers.datagrams.next_len())
                 .map_or(full, |size| size.min(full)),
             _ => full,
         };

@@ -1,28 +1,42 @@
 //! Sends the repair packets that `fec/schedule.rs` asks for, if the path has room for them.
+//!
+//! Repair packets are numbered and congestion-controlled like any others. A packet whose data was
+//! recovered stays unacknowledged, so its loss still reaches the congestion controller (RFC 9265).
+//!
+//! They stop while a queue stands, above 15% loss, and if they are lost twice as often as packets
+//! on average, which is the sign of a policer. They also stop while more packets are late by a
+//! whole RTT than are lost, because the link's pauses then set the tail latency.
 
 use super::header::WithAck;
 use super::plan::{ACK_BLOCK_MAX, Plan};
 use crate::connection::Connection;
-use crate::fec::{Codes, Due, Flight};
+use crate::fec::{Codes, Due, Flight, RTT_MIN};
 use crate::recovery::{Admission, Contents};
 use crate::time::{Time, Timer};
 use crate::trace::Event;
 use crate::wire::{Batch, Kind, len_u64};
 
 impl Connection {
+    /// Returns whether repair packets are allowed, and can save time on this path.
+    pub(in crate::connection) fn is_fec_useful(&self) -> bool {
+        self.buffers.fec.codes().is_some()
+            && self.recovery.rtt().min_rtt() >= Some(RTT_MIN)
+            && !self.reach.routing.is_over_tcp()
+    }
+
     /// Plans a FEC repair packet or a copy of the FIN. Either is sent only if `is_drained` is true,
     /// which means that no other data is queued.
     #[inline(never)]
     pub(super) fn repair_plan(&mut self, now: Time, is_drained: bool) -> Option<Plan> {
         let flight = self.flight_to_repair(now)?;
-        let schedule = self.fec.schedule();
+        let schedule = self.buffers.fec.schedule();
         schedule.update(&flight);
         let expected = schedule.expected_len(&flight);
         if !is_drained || !self.has_spare_capacity(expected) {
             return None;
         }
-        let read = |range| self.sender.buffer().slices(range).concat();
-        let (plan, len) = match self.fec.schedule().poll(&flight, read) {
+        let read = |range| self.buffers.sender.buffer().slices(range).concat();
+        let (plan, len) = match self.buffers.fec.schedule().poll(&flight, read) {
             Due::Repair(len) => (Plan::Repair, len),
             Due::FinCopy => (Plan::FinCopy, 0),
             Due::At(at) => {
@@ -44,16 +58,16 @@ impl Connection {
             now,
             loss: self.recovery.loss_rate().filter(|_| self.is_fec_useful())?,
             acked: match self.is_all_acked() {
-                true if self.fec.schedule.is_none() => return None,
-                true => self.sender.sent_end(),
-                false => self.sender.snd_una(),
+                true if !self.buffers.fec.has_schedule() => return None,
+                true => self.buffers.sender.sent_end(),
+                false => self.buffers.sender.snd_una(),
             },
-            data_end: self.sender.snd_nxt(),
-            sent: self.sender.sent_end(),
+            data_end: self.buffers.sender.snd_nxt(),
+            sent: self.buffers.sender.sent_end(),
             rtt: self.recovery.rtt().expected(),
             timeouts: self.recovery.pto_count(),
             is_ack_due: self.acks.is_due(now),
-            codes: self.fec.codes?,
+            codes: self.buffers.fec.codes()?,
             room: usize::from(self.datagram_size()) - self.header_len(),
         })
     }
@@ -64,31 +78,31 @@ impl Connection {
             && self.recovery.cwnd_room() >= len_u64(self.header_len() + payload) + self.mss()
             && !self.recovery.is_path_full()
             && !self.reach.path().is_changing()
-            && self.account.has_spare_share()
+            && self.buffers.has_spare_share()
     }
 
     pub(super) fn build_fin_copy(&mut self, now: Time, batch: &mut Batch) -> bool {
         let is_built = self.build_data(now, Plan::Fin, self.datagram_size().into(), batch);
         if is_built {
-            self.fec.schedule().on_fin_copy_sent();
+            self.buffers.fec.schedule().on_fin_copy_sent();
         }
         is_built
     }
 
     #[inline(never)]
     pub(super) fn build_repair(&mut self, now: Time, batch: &mut Batch) -> bool {
-        let Some(reserve) = self.fec.schedule().next_len() else {
+        let Some(reserve) = self.buffers.fec.schedule().next_len() else {
             return false;
         };
         let (bare, full) = (self.header_len() + reserve, self.datagram_size());
-        let with_ack = self.fec.codes == Some(Codes::Sliding)
+        let with_ack = self.buffers.fec.codes() == Some(Codes::Sliding)
             && self.acks.is_pending()
             && len_u64(bare) + ACK_BLOCK_MAX <= full.into();
         let size = if with_ack { full.into() } else { bare };
         let Some(room) = batch.room(size).filter(|room| room.len() >= size) else {
             return false;
         };
-        let Some(repair) = self.fec.schedule().take() else {
+        let Some(repair) = self.buffers.fec.schedule().take() else {
             return false;
         };
         let ack = with_ack.then_some(WithAck { now, reserve });
@@ -97,7 +111,7 @@ impl Connection {
         packet.payload(&repair.payload);
         let len = packet.finish();
         batch.push(len);
-        self.fec.bytes_sent += len_u64(len);
+        self.buffers.fec.on_repair_sent(len_u64(len));
         self.recovery.log().record(now, || Event::RepairSent {
             block: repair.range,
             bytes: len,

@@ -17,7 +17,7 @@ const ACK_BLOCK_BYTES: usize = 28 + 12;
 impl Connection {
     pub(super) fn poll_reset(&mut self, batch: &mut Batch) -> Option<Departure> {
         let code = self.ending.take_reset()?;
-        let highest = self.sender.snd_nxt();
+        let highest = self.buffers.sender.snd_nxt();
         let mut packet = self.start_packet(batch.room(DATAGRAM_MIN)?, Kind::Rst, None);
         packet.aux(code.get());
         packet.offset(highest.get());
@@ -153,7 +153,7 @@ impl Connection {
 
     /// Adds one DGRAM packet to the batch. Returns false if it does not fit.
     pub(super) fn build_datagram(&mut self, now: Time, batch: &mut Batch) -> bool {
-        let len = self.datagrams.next_len();
+        let len = self.buffers.datagrams.next_len();
         let room = batch.room(usize::from(self.datagram_packet_max()));
         let Some(room) = room.filter(|room| room.len() >= self.header_len() + len) else {
             return false;
@@ -162,7 +162,7 @@ impl Connection {
         let with_ack = room.len() >= self.header_len() + len + ACK_BLOCK_BYTES && self.owes_ack();
         let ack = with_ack.then_some(WithAck { now, reserve: len });
         let mut packet = self.start_packet(room, Kind::Dgram, ack);
-        let Some((count, data)) = self.datagrams.take() else {
+        let Some((count, data)) = self.buffers.datagrams.take() else {
             return false;
         };
         packet.offset(count);

@@ -34,7 +34,7 @@ pub(in crate::connection) struct Spent<T = Duration> {
 
 /// Accumulates the time that one sender spends under each limit.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(in crate::connection) struct Limits {
+pub(super) struct Limits {
     /// When the current limit began. It is `None` before the connection opens and after sending
     /// ends.
     since: Option<Time>,
@@ -46,7 +46,7 @@ pub(in crate::connection) struct Limits {
 impl Limits {
     /// Records that `limit` applies from `now` on. The first call starts the measurement.
     #[inline]
-    pub(in crate::connection) fn record(&mut self, now: Time, limit: Option<Limit>) {
+    pub(super) fn record(&mut self, now: Time, limit: Option<Limit>) {
         if self.since.is_some() && self.limit == limit {
             return;
         }
@@ -56,18 +56,18 @@ impl Limits {
     }
 
     /// Stops the measurement, because the sender has finished.
-    pub(in crate::connection) fn end(&mut self, now: Time) {
+    pub(super) fn end(&mut self, now: Time) {
         self.close_interval(now);
         self.since = None;
     }
 
     /// Returns what currently limits the sender.
-    pub(in crate::connection) fn current(&self) -> Option<Limit> {
+    pub(super) fn current(&self) -> Option<Limit> {
         self.limit.filter(|_| self.since.is_some())
     }
 
     /// Returns the totals up to `now`.
-    pub(in crate::connection) fn spent(&self, now: Time) -> Spent {
+    pub(super) fn spent(&self, now: Time) -> Spent {
         let mut ended = *self;
         ended.close_interval(now);
         Spent {

@@ -19,7 +19,7 @@ fn after_endless_gap(config: Config, read: usize) -> (u64, usize) {
     }
     let (mut now, mut number) = (pair.now, pair.client.recovery.next_number());
     let server = pair.server();
-    assert_eq!(server.receiver.window(), 256 << 10);
+    assert_eq!(server.buffers.receiver.window(), 256 << 10);
     let meta = Meta {
         from: server.remote(),
         to_ip: None,
@@ -28,7 +28,7 @@ fn after_endless_gap(config: Config, read: usize) -> (u64, usize) {
     let mut at = read + 1;
     for _ in 0..20 {
         now += Duration::from_millis(50);
-        while ((at - read) as u64) < server.receiver.window() {
+        while ((at - read) as u64) < server.buffers.receiver.window() {
             let (mut buffer, cid) = ([0; 64], Some(server.local_cid()));
             let mut packet = PacketBuilder::new(&mut buffer, Kind::Data, cid, number);
             packet.aux(u16::MAX);
@@ -40,7 +40,10 @@ fn after_endless_gap(config: Config, read: usize) -> (u64, usize) {
         }
         let _ = flush_all(server, now, |_| SendOutcome::All);
     }
-    (server.receiver.window(), server.receiver.memory())
+    (
+        server.buffers.receiver.window(),
+        server.buffers.receiver.memory(),
+    )
 }
 
 #[test]

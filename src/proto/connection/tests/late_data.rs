@@ -122,7 +122,7 @@ fn receiver_does_not_probe_while_its_window_is_closed() {
     assert_eq!(probes(&pair, since), [0_usize; 0]);
     // When the window opens and data arrives, no probe is needed either.
     let all = u64::try_from(bytes).expect("a small number");
-    while pair.server().receiver.rcv_nxt().get() < all {
+    while pair.server().buffers.receiver.rcv_nxt().get() < all {
         crate::connection::tests::read_all(pair.server());
         pair.run_for(Duration::from_millis(100));
     }

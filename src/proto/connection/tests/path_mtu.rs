@@ -57,7 +57,7 @@ fn window_smaller_than_mtu_does_not_block_sending() {
     let sent = pair.client.sent();
     assert!((60_000..=64 << 10).contains(&sent), "{sent}");
     // Retransmissions would go first, and need no window.
-    while pair.client.sender.take_lost(1 << 16).is_some() {}
+    while pair.client.buffers.sender.take_lost(1 << 16).is_some() {}
     assert_eq!(pair.client.next_in_stream(), Next::Blocked);
     // The peer reads enough to open the window by a quarter of a full datagram.
     let fields = AckFields {
@@ -69,9 +69,7 @@ fn window_smaller_than_mtu_does_not_block_sending() {
         ecn: None,
     };
     let (path, client) = (pair.client.send_conditions(), &mut pair.client);
-    let effect = client
-        .sender
-        .on_cumulative(&fields, &client.account, || path);
+    let effect = client.buffers.on_cumulative(&fields, || path);
     assert!(effect.has_window_advanced);
     assert_eq!(pair.client.next_in_stream(), Next::New);
 }

@@ -8,8 +8,8 @@ use crate::wire::{Kind, PacketBuilder};
 /// Returns a pair whose client has lost one of its twenty packets.
 fn lossy_pair() -> Pair {
     let mut pair = Pair::open(Config::default());
-    pair.client.fec.codes = Some(Codes::Sliding);
-    pair.server().fec.codes = Some(Codes::Sliding);
+    pair.client.buffers.fec.enable(Codes::Sliding);
+    pair.server().buffers.fec.enable(Codes::Sliding);
     for number in 0..20 {
         if number == 10 {
             lose_data(&mut pair, 1);
@@ -64,7 +64,7 @@ fn assert_flood_is_bounded(payload: fn(Offset) -> Vec<u8>) {
     let mut number = pair.client.recovery.next_number();
     for _ in 0..2_000 {
         pair.now += Duration::from_micros(500);
-        let start = pair.server().receiver.rcv_nxt();
+        let start = pair.server().buffers.receiver.rcv_nxt();
         let mut buffer = [0; 256];
         let mut packet = PacketBuilder::new(&mut buffer, Kind::Dgram, Some(cid(22)), number);
         packet.offset(start.get() | 1 << 63);
@@ -76,7 +76,7 @@ fn assert_flood_is_bounded(payload: fn(Offset) -> Vec<u8>) {
         assert!(pair.server().memory() < 100 << 10);
     }
     let (decoded, limit) = (
-        pair.server().fec.recovered,
+        pair.server().buffers.fec.recovered(),
         u64::from(REPAIR_DECODES_PER_SECOND),
     );
     assert!((limit..=limit + 11).contains(&decoded), "{decoded}");

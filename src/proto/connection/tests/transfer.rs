@@ -263,13 +263,13 @@ fn send_buffer_memory_is_kept_only_across_short_pauses() {
             pair.run_for(Duration::from_millis(1));
         }
         assert_eq!(read_all(pair.server()), [7; 10_000]);
-        pair.client.sender.memory()
+        pair.client.buffers.sender.memory()
     };
     let (short, long) = (Duration::from_millis(1), Duration::from_millis(100));
     let held = [long, short, short, long, long, short].map(&mut memory_after_burst);
     assert_eq!(held, [0, 10_000, 10_000, 0, 0, 10_000]);
     pair.run_for(Duration::from_secs(2));
-    assert_eq!(pair.client.sender.memory(), 0);
+    assert_eq!(pair.client.buffers.sender.memory(), 0);
 }
 
 #[test]

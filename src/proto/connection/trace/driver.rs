@@ -84,13 +84,13 @@ impl Connection {
         let claimed = || Some(self.handshake.as_ref()?.tls_peer()?.cid);
         let (role, id) = match self.peer_cid().or_else(claimed) {
             Some(client) => (Role::Server, client),
-            None => (Role::Client, self.local_cid),
+            None => (Role::Client, self.ids.local_cid()),
         };
         let about = About {
             role,
             id,
             local,
-            remote: self.remote,
+            remote: self.ids.remote(),
             at: self.latest,
             wall: wall(),
         };

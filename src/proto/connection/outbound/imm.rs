@@ -1,4 +1,4 @@
-//! Collects the connection state from which `imm.rs` decides whether a packet sets IMM.
+//! Collects the connection state from which `ack/imm.rs` decides whether a packet sets IMM.
 
 use crate::connection::Connection;
 use crate::connection::ack::imm::OutgoingPacket;
@@ -10,7 +10,7 @@ impl Connection {
     pub(in crate::connection) fn wants_imm(&mut self, ends: bool, is_last_of_batch: bool) -> bool {
         let is_forced = ends || self.is_probing_timeout();
         let is_first = !self.is_in_flight();
-        let has_more = self.sender.snd_nxt() < self.sender.end();
+        let has_more = self.buffers.sender.snd_nxt() < self.buffers.sender.end();
         if is_first && !has_more && !is_forced && self.config.fast_paths {
             self.imm.on_lone_packet();
             return false;
@@ -42,11 +42,15 @@ impl Connection {
     /// Describes a packet in the middle of a flight, with more data queued after it.
     pub(in crate::connection) fn mid_flight_packet(&self) -> OutgoingPacket {
         let cwnd = self.recovery.cwnd();
-        let peer_window = self.sender.limit().since(self.sender.snd_una());
+        let peer_window = self
+            .buffers
+            .sender
+            .limit()
+            .since(self.buffers.sender.snd_una());
 
         OutgoingPacket {
             is_forced: false,
-            sent: self.recovery.next_number().since(self.local_first),
+            sent: self.recovery.next_number().since(self.ids.local_first()),
             is_first: false,
             has_more: true,
             is_blocked: false,
@@ -61,7 +65,11 @@ impl Connection {
     /// Returns whether cwnd, the receive window or the anti-amplification limit will block the
     /// packet after this one.
     pub(in crate::connection) fn is_last_admitted(&self) -> bool {
-        let window = self.sender.limit().since(self.sender.snd_nxt());
+        let window = self
+            .buffers
+            .sender
+            .limit()
+            .since(self.buffers.sender.snd_nxt());
         let cwnd = self.recovery.burst_room();
         let mss = self.mss();
         let hits_amplification_limit = !self.path_allows(2 * u64::from(self.datagram_size()));

@@ -5,8 +5,8 @@
 //! network. The datagrams were never sent, so they count neither as loss nor as congestion. Their
 //! contents are resent immediately in smaller datagrams.
 
-use super::{FLOOR, SenderState};
-use crate::connection::Connection;
+use super::Connection;
+use super::mtu::{FLOOR, SenderState};
 use crate::time::Time;
 use crate::wire::{Batch, PacketNumber};
 
@@ -35,7 +35,7 @@ impl Connection {
 
     /// Takes back the packets of the last batch from the number `from` on, and queues their contents
     /// again.
-    pub(in crate::connection) fn unsend(&mut self, from: PacketNumber) {
+    pub(super) fn unsend(&mut self, from: PacketNumber) {
         if from < self.recovery.next_number() {
             // One of the unsent packets may have carried the pending ACK.
             self.acks.schedule_now();
@@ -51,7 +51,7 @@ impl Connection {
     /// Returns the size of an MTU probe to send now, if enough data is queued to benefit from it
     /// and no loss recovery is in progress.
     #[inline]
-    pub(in crate::connection) fn wanted_mtu_probe(&self, now: Time) -> Option<u16> {
+    pub(super) fn wanted_mtu_probe(&self, now: Time) -> Option<u16> {
         let may_probe = self.mtu.may_probe(self.unsent());
         may_probe.then(|| self.choose_mtu_probe(now))?
     }
@@ -69,7 +69,7 @@ impl Connection {
             is_near,
         };
         let size = self.mtu.next_probe(now, sender)?;
-        let in_recovery = self.sender.has_lost() || self.recovery.is_repairing();
+        let in_recovery = self.buffers.sender.has_lost() || self.recovery.is_repairing();
         // A test for a black hole is needed for loss recovery, so it must not wait for the
         // recovery's end.
         // On a full path, a probe takes the place of data, and pays off only in a long transfer.
@@ -81,21 +81,21 @@ impl Connection {
 
     /// Updates the MTU after an ACK. Of the packets that it acknowledges, `newest` is the highest
     /// number and `largest` is the greatest size in bytes.
-    pub(in crate::connection) fn on_acked_sizes(&mut self, newest: PacketNumber, largest: u16) {
+    pub(super) fn on_acked_sizes(&mut self, newest: PacketNumber, largest: u16) {
         if self.mtu.on_acked(newest, largest) {
             self.recovery.set_mtu(self.mtu.size());
         }
     }
 
     /// Handles the loss of an MTU probe of `size` bytes.
-    pub(in crate::connection) fn on_mtu_probe_lost(&mut self, size: u16) {
+    pub(super) fn on_mtu_probe_lost(&mut self, size: u16) {
         if self.mtu.on_probe_lost(self.latest, size) {
             self.recovery.set_mtu(self.mtu.size());
         }
     }
 
     /// Handles the ACK of an MTU probe of `size` bytes.
-    pub(in crate::connection) fn on_mtu_probe_acked(&mut self, size: u16) {
+    pub(super) fn on_mtu_probe_acked(&mut self, size: u16) {
         if self.mtu.on_probe_acked(size) {
             self.recovery.set_mtu(self.mtu.size());
         }

@@ -3,8 +3,6 @@
 use std::fmt;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::connection::tcp_state::TcpState;
 use crate::recovery::EcnState;
 use crate::wire::Transport;
@@ -17,7 +15,7 @@ impl fmt::Display for TcpState {
 
 impl TcpState {
     /// Returns the state's name in RFC 9293.
-    pub(in crate::connection) fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             TcpState::SynSent => "SYN-SENT",
             TcpState::SynReceived => "SYN-RECEIVED",
@@ -176,14 +174,4 @@ pub struct Load {
     pub packets_sent: u64,
     /// See [`Info::path_mtu`].
     pub path_mtu: u16,
-}
-
-/// The counters that a connection keeps itself.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(in crate::connection) struct Counters {
-    pub bytes_retransmitted: u64,
-    pub packets_retransmitted: u64,
-    pub packets_duplicate: u64,
-    pub packets_rejected: u64,
-    pub failovers: u32,
 }

@@ -1,0 +1,89 @@
+//! Who the two sides of a connection are.
+//!
+//! Invariant: nothing here changes once the handshake has ended.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::handshake::{Local, Parameters};
+use crate::reach::PeerId;
+use crate::wire::{ConnectionId, Options, PacketNumber};
+
+#[derive(Debug, Serialize, Deserialize)]
+#[repr(C)] // A busy connection does not use `remote`, and does use what follows this value.
+pub(super) struct Ids {
+    #[serde(with = "crate::reach::address")]
+    remote: SocketAddr,
+    local_cid: ConnectionId,
+    local_first: PacketNumber,
+    peer: Option<Peer>,
+}
+
+/// What is known of the peer once the handshake is done.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Peer {
+    incarnation: Option<u64>,
+    cid: ConnectionId,
+    has_tcp: bool,
+    counts_marks: bool,
+}
+
+impl Ids {
+    pub(super) fn new(local: &Local, remote: SocketAddr) -> Self {
+        Ids {
+            remote,
+            local_cid: local.cid,
+            local_first: local.first,
+            peer: None,
+        }
+    }
+
+    pub(super) fn on_established(&mut self, peer: &Parameters) {
+        debug_assert!(self.peer.is_none(), "a connection opens once");
+        self.peer = Some(Peer {
+            incarnation: peer.incarnation,
+            cid: peer.cid,
+            has_tcp: peer.has(Options::TCP),
+            counts_marks: peer.has(Options::ECN_FEEDBACK),
+        });
+    }
+
+    /// Returns the peer's address at `connect` or `accept`. Reachability has its current one.
+    pub(super) fn remote(&self) -> SocketAddr {
+        self.remote
+    }
+
+    pub(super) fn local_cid(&self) -> ConnectionId {
+        self.local_cid
+    }
+
+    /// Returns this side's first packet number.
+    pub(super) fn local_first(&self) -> PacketNumber {
+        self.local_first
+    }
+
+    pub(super) fn peer_cid(&self) -> Option<ConnectionId> {
+        self.peer.map(|it| it.cid)
+    }
+
+    /// Returns the random number that the peer's endpoint chose at startup.
+    pub(super) fn peer_incarnation(&self) -> Option<u64> {
+        self.peer?.incarnation
+    }
+
+    /// Returns the peer's process, as other connections to it know it.
+    pub(super) fn peer_process(&self) -> Option<PeerId> {
+        let ip = self.remote.ip().to_canonical();
+        Some(PeerId::Incarnation(ip, self.peer_incarnation()?))
+    }
+
+    pub(super) fn peer_has_tcp(&self) -> Option<bool> {
+        self.peer.map(|it| it.has_tcp)
+    }
+
+    /// Returns whether both sides report ECN counts in their ACK blocks.
+    pub(super) fn counts_marks(&self) -> bool {
+        self.peer.is_some_and(|it| it.counts_marks)
+    }
+}
