@@ -1,115 +1,83 @@
-//! Measures the round-trip time of aqueduct and kernel TCP between two processes over loopback.
+//! Measures the round-trip time between two processes over loopback, for aqueduct and kernel TCP.
 //!
-//! `cargo bench --bench rtt` runs a criterion group. `-- --compare` instead prints p50, p99 and the
-//! connection rate, with bare UDP as a baseline. Results depend heavily on whether the processes
-//! share a CPU. Add `--placement` to control that.
+//! The server is a second copy of this program. Results depend heavily on whether the two share a
+//! CPU, which `taskset -c 0 cargo bench --bench rtt` ensures.
 
-use std::io;
-use std::process::ExitCode;
-use std::time::Duration;
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 
-use aqueduct_benchkit::harness::{self, Benchmark, Server};
-use aqueduct_benchkit::latency::{Connects, RoundTrips, print_connects, print_round_trips};
-#[cfg(target_os = "linux")]
-use aqueduct_benchkit::{bare_udp::Baseline, carrier::Carrier};
+use aqueduct::{Listener, Stream};
+use aqueduct_benchkit::pattern::Pattern;
+use aqueduct_benchkit::peer::{Peer, announce};
+use aqueduct_benchkit::placement::Placement;
 use criterion::{BenchmarkId, Criterion, SamplingMode};
 
-const MESSAGES: [(&str, usize); 2] = [("64 B", 64), ("1 KiB", 1 << 10)];
+const MESSAGE_MAX: usize = 1 << 10;
+const MESSAGES: [(&str, usize); 2] = [("64 B", 64), ("1 KiB", MESSAGE_MAX)];
 
-#[derive(clap::Args)]
-struct Sizes {
-    /// Number of runs of each workload
-    #[arg(long, default_value_t = 7)]
-    rounds: u64,
-    /// Number of round trips per run
-    #[arg(long, default_value_t = 10_000)]
-    messages: u64,
-    /// Number of connections per run
-    #[arg(long, default_value_t = 2_000)]
-    connections: u64,
-}
-
-fn main() -> ExitCode {
-    harness::main::<Sizes>()
-}
-
-impl Benchmark for Sizes {
-    const QUICK: Self = Sizes {
-        rounds: 1,
-        messages: 500,
-        connections: 100,
-    };
-
-    #[cfg(target_os = "linux")]
-    fn baseline() -> Option<Box<dyn Carrier>> {
-        Some(Box::new(Baseline::PingPong))
-    }
-
-    fn criterion(servers: &[Server]) {
-        let mut criterion = Criterion::default().sample_size(20).configure_from_args();
-        let mut group = criterion.benchmark_group("rtt");
-        group.sampling_mode(SamplingMode::Flat);
-        for (name, size) in MESSAGES {
-            for (carrier, peer) in servers {
-                let round_trips = |count| {
-                    let times = carrier.ping_pong(peer.address(), size, count);
-                    Duration::from_nanos(times.expect("the round trips succeed").iter().sum())
-                };
-                group.bench_function(BenchmarkId::new(carrier.name(), name), |b| {
-                    b.iter_custom(round_trips)
-                });
-            }
+fn main() -> io::Result<()> {
+    match Peer::role().as_deref() {
+        Some("kernel TCP") => {
+            let listener = TcpListener::bind("127.0.0.1:0")?;
+            announce(listener.local_addr()?)?;
+            let (stream, _) = listener.accept()?;
+            stream.set_nodelay(true)?;
+            echo(stream)
         }
-        group.finish();
-        criterion.final_summary();
-    }
-
-    fn compare(&self, servers: &[Server]) -> io::Result<()> {
-        measure(self, servers)
-    }
-}
-
-/// The results of one transport.
-#[derive(Default)]
-struct Figures {
-    round_trips: [RoundTrips; MESSAGES.len()],
-    connects: Connects,
-}
-
-fn measure(sizes: &Sizes, servers: &[Server]) -> io::Result<()> {
-    println!(
-        "{} rounds of {} messages and {} connections over loopback, two processes",
-        sizes.rounds, sizes.messages, sizes.connections
-    );
-    let mut measured = Vec::new();
-    for (carrier, peer) in servers {
-        measured.push((carrier, peer, Figures::default()));
-    }
-    for round in 1..=sizes.rounds {
-        println!("round {round}");
-        for (carrier, peer, figures) in &mut measured {
-            for ((_, size), round_trips) in MESSAGES.iter().zip(&mut figures.round_trips) {
-                round_trips.measure(carrier.as_ref(), peer, *size, sizes.messages)?;
-            }
-            figures
-                .connects
-                .measure(carrier.as_ref(), peer, sizes.connections)?;
+        Some(_) => {
+            let listener = Listener::bind("127.0.0.1:0")?;
+            announce(listener.local_addr()?)?;
+            let (stream, _) = listener.accept()?;
+            stream.set_nodelay(true)?;
+            echo(stream)
+        }
+        None => {
+            let mut criterion = Criterion::default().sample_size(20).configure_from_args();
+            measure(&mut criterion, "kernel TCP", |server| {
+                let stream = TcpStream::connect(server)?;
+                stream.set_nodelay(true).map(|()| stream)
+            })?;
+            measure(&mut criterion, "aqueduct", |server| {
+                let stream = Stream::connect(server)?;
+                stream.set_nodelay(true).map(|()| stream)
+            })?;
+            criterion.final_summary();
+            Ok(())
         }
     }
-    let groups: Vec<_> = MESSAGES
-        .iter()
-        .enumerate()
-        .map(|(index, (size, _))| {
-            let group = measured.iter();
-            let group = group.map(|(carrier, _, of)| (carrier.name(), &of.round_trips[index]));
-            ((*size).to_owned(), group.collect())
-        })
-        .collect();
-    print_round_trips(&groups);
-    let connects: Vec<_> = measured
-        .iter()
-        .map(|(carrier, _, of)| (carrier.name(), &of.connects))
-        .collect();
-    print_connects(&connects);
+}
+
+fn measure<S: Read + Write>(
+    criterion: &mut Criterion,
+    transport: &str,
+    connect: fn(SocketAddr) -> io::Result<S>,
+) -> io::Result<()> {
+    let server = Peer::start(Placement::Free, transport)?;
+    let (mut stream, pattern) = (connect(server.address())?, Pattern::new());
+    let mut group = criterion.benchmark_group("rtt");
+    group.sampling_mode(SamplingMode::Flat);
+    for (name, size) in MESSAGES {
+        let (mut response, mut number) = (vec![0; size], 0);
+        group.bench_function(BenchmarkId::new(transport, name), |bencher| {
+            bencher.iter(|| {
+                number += 1;
+                let request = pattern.slice(number, 0, size);
+                stream.write_all(request).expect("the server is running");
+                stream
+                    .read_exact(&mut response)
+                    .expect("the server responds");
+                assert!(response == request, "wrong data");
+            });
+        });
+    }
+    group.finish();
+    Ok(())
+}
+
+fn echo(mut stream: impl Read + Write) -> io::Result<()> {
+    let mut buffer = [0; MESSAGE_MAX];
+    while let length @ 1.. = stream.read(&mut buffer)? {
+        stream.write_all(&buffer[..length])?;
+    }
     Ok(())
 }

@@ -8,6 +8,7 @@
 
 mod callgrind;
 mod connect;
+mod core_pair;
 mod echo;
 
 use std::path::{Path, PathBuf};
@@ -17,13 +18,13 @@ use std::time::Duration;
 use aqueduct::Config;
 use aqueduct::config::BusyPoll;
 use aqueduct::congestion::Congestion;
-use aqueduct_benchkit::core_pair::CorePair;
 use aqueduct_benchkit::placement::Placement;
 use aqueduct_benchkit::records::Output;
 use aqueduct_secure::{PrivateKey, Security};
 use clap::{Parser, ValueEnum};
 
 use callgrind::{Counts, Run};
+use core_pair::CorePair;
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 

@@ -38,6 +38,11 @@ impl Peer {
         Ok(Peer { child, address })
     }
 
+    /// Returns the role that [`Peer::start`] has given this process, or `None` in the client.
+    pub fn role() -> Option<String> {
+        std::env::args().skip_while(|it| it != "--peer").nth(1)
+    }
+
     /// Stops the server's process while `wait` runs.
     ///
     /// # Errors

@@ -21,49 +21,37 @@ pub enum Placement {
 }
 
 impl Placement {
+    /// Returns the CPU of the server or of the client, or `None` if the scheduler chooses.
+    pub fn processor(self, is_server: bool) -> Option<&'static str> {
+        match self {
+            Placement::Free => None,
+            Placement::Two if is_server => Some("1"),
+            Placement::One | Placement::Two => Some("0"),
+        }
+    }
+
     /// Pins this process to the client's CPU. Call it before starting any thread.
     ///
     /// # Errors
     ///
     /// Fails if `taskset` is missing or fails.
     pub fn enter(self) -> io::Result<()> {
-        if self == Placement::Free {
+        let Some(processor) = self.processor(false) else {
             return Ok(());
-        }
+        };
         let own = std::process::id().to_string();
         let mut taskset = Command::new("taskset");
-        taskset.args(["-a", "-c", "-p", "0", &own]);
+        taskset.args(["-a", "-c", "-p", processor, &own]);
         run_taskset(taskset)
     }
 
-    /// Pins the calling thread to the client's or the server's CPU, for benchmarks that run both in
-    /// one process. Threads that it spawns inherit the affinity.
-    ///
-    /// # Errors
-    ///
-    /// As [`Placement::enter`].
-    pub fn enter_thread(self, is_server: bool) -> io::Result<()> {
-        if self == Placement::Free {
-            return Ok(());
-        }
-        let own = std::fs::read_link("/proc/thread-self")?;
-        let thread = own.file_name().unwrap_or_default();
-        let processor = usize::from(is_server && self == Placement::Two);
-        let mut taskset = Command::new("taskset");
-        taskset
-            .args(["-c", "-p", &processor.to_string()])
-            .arg(thread);
-        run_taskset(taskset)
-    }
-
-    /// Returns a command that starts `program` as the server. It inherits the client's affinity
-    /// unless the placement is `Two`.
+    /// Returns a command that starts `program` on the server's CPU.
     pub fn server(self, program: &Path) -> Command {
-        if self != Placement::Two {
+        let Some(processor) = self.processor(true) else {
             return Command::new(program);
-        }
+        };
         let mut command = Command::new("taskset");
-        command.args(["-c", "1"]).arg(program);
+        command.args(["-c", processor]).arg(program);
         command
     }
 }

@@ -1,6 +1,5 @@
 //! Kernel TCP.
 
-use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
@@ -16,11 +15,6 @@ const BACKLOG: i32 = 4_096;
 /// Kernel TCP with the named congestion control algorithm, or by default with the system's.
 #[derive(Default)]
 pub struct Kernel(Option<String>);
-
-/// Returns the congestion control algorithms that this kernel offers, separated by spaces.
-pub fn algorithms() -> String {
-    fs::read_to_string("/proc/sys/net/ipv4/tcp_available_congestion_control").unwrap_or_default()
-}
 
 impl Kernel {
     pub fn new(algorithm: &str) -> Kernel {

@@ -84,11 +84,9 @@ pub trait Stream: Send + 'static {
     }
 }
 
-/// The destination of a read. A transport either copies the data into the field `space`, or stores
-/// its own buffer in the field `bytes` without copying.
+/// The destination of a read.
 pub struct Buffer {
     pub space: Box<[u8]>,
-    pub bytes: Bytes,
 }
 
 impl Buffer {
@@ -96,7 +94,6 @@ impl Buffer {
     pub fn new(max: usize) -> Buffer {
         Buffer {
             space: vec![0; max].into(),
-            bytes: Bytes::new(),
         }
     }
 }

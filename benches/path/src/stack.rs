@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::{env, fmt, io, thread};
 
 use aqueduct::{Config, Congestion};
-use aqueduct_transports::blocking::copying;
+use aqueduct_transports::blocking::Aqueduct;
 use aqueduct_transports::duplex::{Duplex, DuplexPeer};
 use aqueduct_transports::kernel::Kernel;
 use aqueduct_transports::on_tokio::{Tcp, Tls};
@@ -137,10 +137,10 @@ impl Stack {
             Stack::Aqueduct { control, tolerance } => {
                 let control = congestion(control).map_err(io::Error::other)?;
                 let config = Config::new().with_congestion(control);
-                Box::new(copying(config.with_loss_tolerance(*tolerance)))
+                Box::new(Aqueduct::new(config.with_loss_tolerance(*tolerance)))
             }
-            Stack::WithoutFec => Box::new(copying(Config::new().with_fec(false))),
-            Stack::Secure => Box::new(copying(settings()?.for_aqueduct())),
+            Stack::WithoutFec => Box::new(Aqueduct::new(Config::new().with_fec(false))),
+            Stack::Secure => Box::new(Aqueduct::new(settings()?.for_aqueduct())),
             Stack::Tcp { control } => Box::new(Kernel::new(control)),
             Stack::Tls { control } => {
                 let tcp = Tcp::new(Tasks::tokio()?, Kernel::new(control));
@@ -163,7 +163,7 @@ fn settings() -> io::Result<Settings> {
 pub(crate) fn serve_both(at: SocketAddr, handler: Handler) -> io::Result<()> {
     let (listener, _) = Kernel::default().listen(at)?;
     thread::spawn(move || accept_all(&Kernel::default(), &listener, handler));
-    copying(Config::new()).serve(at, handler)
+    Aqueduct::new(Config::new()).serve(at, handler)
 }
 
 /// A [`DuplexPeer`] of any type. Its streams start without `nodelay`, as an application's do.

@@ -1,4 +1,4 @@
-//! Compares aqueduct with kernel TCP, TLS, bare UDP and quinn in one run.
+//! Compares aqueduct with kernel TCP, TLS and quinn in one run.
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml` runs these scenarios between two
 //! processes:
@@ -7,16 +7,13 @@
 //!   one second.
 //! * `veth`: the same between two network namespaces, with an MTU of 1500.
 //! * `ping-pong`: p50 and p99 round-trip time of 64-byte messages.
-//! * `connects`: the rate of connecting, exchanging one byte and closing. `connects-64` does this
-//!   on 64 connections at once.
+//! * `connects`: the rate of connecting, exchanging one byte and closing.
 //! * `idle`: user memory, kernel memory and CPU time of 10,000 idle connections.
-//! * `many`: total throughput and Jain's fairness index of 1,000 concurrent senders.
 //! * Server workloads over veth. `--help` lists them, starting with `thread-per-connection`.
 //!
 //! Each round runs every variant once, in two new processes, and the receiver verifies every byte.
-//! The tables show the median and range over all rounds. A full run takes 20 minutes; `--scenario`,
-//! `--only`, `--rounds` and `--short` shorten it. With `--results`, an interrupted run resumes
-//! where it stopped.
+//! The tables show the median and range over all rounds. `--scenario`, `--only`, `--rounds` and
+//! `--short` shorten a run. With `--results`, an interrupted run resumes where it stopped.
 //!
 //! QUIC always encrypts, but aqueduct does so only in its `secure` variant. The other rows
 //! therefore show what each transport costs, not which is better.
@@ -33,12 +30,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use aqueduct_benchkit::machine;
+use aqueduct_benchkit::placement::Placement;
 use aqueduct_benchkit::records::Records;
 use aqueduct_benchkit::summary::summary;
-use aqueduct_benchkit::{machine, pattern};
 use clap::{Parser, ValueEnum};
 
-use placement::Placement;
 use scenarios::{Amount, Scenario};
 
 #[derive(Parser)]
@@ -123,7 +120,6 @@ fn execute(Arguments { mut options, role }: Arguments) -> io::Result<()> {
         options.amount = Amount {
             milliseconds: 200,
             idle: 500,
-            many: 50,
             senders: 16,
             sender: None,
         };

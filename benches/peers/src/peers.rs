@@ -1,13 +1,9 @@
 //! The list of transports and configurations that are compared.
 
-mod bare_udp;
-
 use std::io;
 use std::path::Path;
 
-use aqueduct::congestion::Congestion;
 use aqueduct::{BusyPoll, Config, EndpointConfig};
-use aqueduct_benchkit::bare_udp::BareUdp;
 use aqueduct_transports::settings::{Settings, pinned_keys};
 use aqueduct_transports::stream::{Peer, Tasks};
 use aqueduct_transports::{blocking, kernel, on_tokio, quic, tls};
@@ -40,14 +36,6 @@ impl Variant {
     pub(crate) fn make(&self, certificate: &Path) -> io::Result<Box<dyn Workloads>> {
         (self.make)(certificate)
     }
-
-    /// Returns the reason why this machine cannot run the variant, if any.
-    pub(crate) fn skip_reason(&self) -> Option<String> {
-        let algorithm = self.name.strip_prefix("kernel TCP, ")?;
-        let known = kernel::algorithms();
-        let is_known = known.split_whitespace().any(|one| one == algorithm);
-        (!is_known).then(|| format!("this kernel has no {algorithm}, only {}", known.trim()))
-    }
 }
 
 const ALL: &[Scenario] = &[
@@ -55,12 +43,8 @@ const ALL: &[Scenario] = &[
     Scenario::Veth,
     Scenario::PingPong,
     Scenario::Connects,
-    Scenario::Connects64,
     Scenario::Idle,
-    Scenario::Many,
 ];
-const BULK: &[Scenario] = &[Scenario::Bulk, Scenario::Veth];
-const SINGLE: &[Scenario] = &[Scenario::Bulk, Scenario::Veth, Scenario::PingPong];
 const SECURE: &[Scenario] = &[
     Scenario::Veth,
     Scenario::PingPong,
@@ -73,13 +57,6 @@ const IN_TURN: &[Scenario] = &[
     Scenario::PingPong,
     Scenario::Connects,
 ];
-const SHARED: &[Scenario] = &[
-    Scenario::PingPong,
-    Scenario::Connects,
-    Scenario::Connects64,
-    Scenario::Idle,
-    Scenario::Many,
-];
 
 const THREAD_LOADS: &[Scenario] = &[
     Scenario::BusyPingPong,
@@ -87,7 +64,6 @@ const THREAD_LOADS: &[Scenario] = &[
     Scenario::Incast,
     Scenario::SmallWrites,
     Scenario::Paced1000,
-    Scenario::Paced10000,
 ];
 const TASK_LOADS: &[Scenario] = &[
     Scenario::BusyPingPong,
@@ -102,23 +78,12 @@ const TASK_LOADS: &[Scenario] = &[
 pub(crate) const VARIANTS: &[Variant] = &[
     variant("kernel TCP, cubic", ALL, |_| streams(kernel::Kernel::new("cubic"))).under(THREAD_LOADS),
     variant("tokio TCP", &[Scenario::Veth, Scenario::PingPong], |_| streams(on_tokio::Tcp::new(Tasks::tokio()?, kernel::Kernel::new("cubic")))).under(TASK_LOADS),
-    variant("kernel TCP, bbr", SINGLE, |_| streams(kernel::Kernel::new("bbr"))),
-    variant("bare UDP", SINGLE, |_| boxed(BareUdp::default())),
-    variant("bare UDP, CRC", BULK, |_| boxed(BareUdp { crc: true, ..BareUdp::default() })),
-    variant("bare UDP, CRC, copy", BULK, |_| boxed(BareUdp { crc: true, copy: true, ..BareUdp::default() })),
-    variant("bare UDP, CRC, copy, 64 KB", &[Scenario::Bulk], |_| boxed(BareUdp { crc: true, copy: true, whole: true, spin: false })),
-    variant("the same, spinning", &[Scenario::Bulk], |_| boxed(BareUdp { crc: true, copy: true, whole: true, spin: true })),
-    variant("bare UDP, spinning", SINGLE, |_| boxed(BareUdp { spin: true, ..BareUdp::default() })),
-    variant("aqueduct", ALL, |_| streams(blocking::copying(Config::new()))).under(THREAD_LOADS),
-    variant("aqueduct, stock", &[], |_| streams(blocking::on_stock_machine(Config::new()))).under(&[Scenario::Incast]),
+    variant("aqueduct", ALL, |_| streams(blocking::Aqueduct::new(Config::new()))).under(THREAD_LOADS),
     variant("aqueduct, tokio", &[Scenario::Veth, Scenario::PingPong], |_| aqueduct_on_tokio(blocking::endpoint())).under(TASK_LOADS),
     variant("aqueduct, tokio, stock", &[], |_| aqueduct_on_tokio(blocking::stock_endpoint())).under(TASK_LOADS),
-    variant("aqueduct, no spin", IN_TURN, |_| streams(blocking::copying(Config::new().with_busy_poll(BusyPoll::Off)))),
-    variant("aqueduct, Bytes", BULK, |_| streams(blocking::sharing(Config::new()))),
-    variant("aqueduct, BBR", BULK, |_| streams(blocking::copying(Config::new().with_congestion(Congestion::Bbr)))),
-    variant("aqueduct, one socket", SHARED, |_| streams(blocking::on_one_socket(Config::new())?)),
-    variant("aqueduct, secure", SECURE, |at| streams(blocking::copying(Settings::load(at)?.for_aqueduct()))),
-    variant("aqueduct, pinned keys", SECURE, |at| streams(blocking::copying(pinned_keys(at)?))),
+    variant("aqueduct, no spin", IN_TURN, |_| streams(blocking::Aqueduct::new(Config::new().with_busy_poll(BusyPoll::Off)))),
+    variant("aqueduct, secure", SECURE, |at| streams(blocking::Aqueduct::new(Settings::load(at)?.for_aqueduct()))),
+    variant("aqueduct, pinned keys", SECURE, |at| streams(blocking::Aqueduct::new(pinned_keys(at)?))),
     variant("rustls over TCP", SECURE, |at| streams(tls::Tls::new(Settings::load(at)?))),
     variant("rustls over TCP, resumed", &[Scenario::Connects], |at| streams(tls::Tls::new(Settings::load_resuming(at)?))),
     variant("quinn", ALL, |at| streams(quic::Quic::new(Tasks::tokio()?, Settings::load(at)?)?)).under(&[Scenario::Echo64, Scenario::Echo1000]),
@@ -140,12 +105,7 @@ fn aqueduct_on_tokio(endpoint: EndpointConfig) -> io::Result<Box<dyn Workloads>>
 }
 
 fn streams(peer: impl Peer) -> io::Result<Box<dyn Workloads>> {
-    boxed(Streams::new(peer))
-}
-
-/// Boxes a variant, and wraps it in `Ok` to match the constructors that can fail.
-fn boxed(workloads: impl Workloads + 'static) -> io::Result<Box<dyn Workloads>> {
-    Ok(Box::new(workloads))
+    Ok(Box::new(Streams::new(peer)))
 }
 
 /// Looks up a variant by name.

@@ -8,34 +8,13 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::thread;
 
-/// Which CPUs the two processes run on.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, clap::ValueEnum)]
-pub(crate) enum Placement {
-    /// Let the scheduler choose.
-    #[default]
-    Free,
-    /// Run both on the first CPU.
-    One,
-    /// Run the client on the first CPU and the server on the second.
-    Two,
-}
+use aqueduct_benchkit::placement::Placement;
 
 /// The role of a process in a measurement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Side {
     Client,
     Server,
-}
-
-impl Placement {
-    fn words(self, side: Side) -> Vec<String> {
-        let processor = match (self, side) {
-            (Placement::Free, _) => return Vec::new(),
-            (Placement::Two, Side::Server) => "1",
-            _ => "0",
-        };
-        ["taskset", "-c", processor].map(str::to_owned).into()
-    }
 }
 
 /// Threads that keep all CPUs but one busy, until this is dropped.
@@ -130,7 +109,9 @@ pub(crate) fn command(
     program: &Path,
 ) -> Command {
     let mut words = veth.map(|veth| veth.words(side)).unwrap_or_default();
-    words.extend(placement.words(side));
+    if let Some(processor) = placement.processor(side == Side::Server) {
+        words.extend(["taskset", "-c", processor].map(str::to_owned));
+    }
     let mut words = words.iter().map(OsStr::new).chain([program.as_os_str()]);
     let mut command = Command::new(words.next().unwrap_or(program.as_os_str()));
     command

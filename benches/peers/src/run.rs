@@ -87,9 +87,6 @@ impl Bench<'_> {
 
     /// Starts a server and a client, and parses the results that the client prints.
     fn measure(&self, variant: &Variant) -> io::Result<Figures> {
-        if let Some(reason) = variant.skip_reason() {
-            return Err(io::Error::other(reason));
-        }
         let _load = (self.scenario == Scenario::BusyPingPong)
             .then(Load::start)
             .transpose()?;
@@ -113,7 +110,6 @@ impl Bench<'_> {
             .arg(self.certificate)
             .arg(format!("--milliseconds={}", amount.milliseconds))
             .arg(format!("--idle={}", amount.idle))
-            .arg(format!("--many={}", amount.many))
             .arg(format!("--senders={}", amount.senders));
         if side == Side::Server {
             let at = placement::listen_at(self.veth.as_ref());

@@ -1,18 +1,15 @@
-//! The workloads, written once for all stream transports. Bare UDP has its own implementation of
-//! bulk transfer and ping-pong.
+//! The workloads, written once for all stream transports.
 
-pub(crate) mod bulk;
+mod bulk;
 mod connects;
 mod idle;
 mod incast;
-mod many;
-pub(crate) mod ping_pong;
+mod ping_pong;
 mod requests;
 mod small_writes;
 mod usage;
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,10 +17,11 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use aqueduct_benchkit::pattern::Pattern;
+use aqueduct_benchkit::peer::announce;
 use aqueduct_transports::stream::{Buffer, Peer, READ_MAX, Stream, Tasks, read_exact};
 
 use self::requests::Protocol;
-use crate::pattern::Pattern;
 use crate::system;
 
 /// A workload to measure.
@@ -39,13 +37,8 @@ pub(crate) enum Scenario {
     BusyPingPong,
     /// Connect, exchange one byte and close, one connection at a time
     Connects,
-    /// Connect, exchange one byte and close, 64 connections at a time
-    #[value(name = "connects-64")]
-    Connects64,
     /// Idle connections
     Idle,
-    /// Many connections that send concurrently
-    Many,
     /// A thread per connection, and a connection per request
     ThreadPerConnection,
     /// Client processes that upload at once
@@ -66,9 +59,6 @@ pub(crate) enum Scenario {
     /// 1,000 requests per second on one connection
     #[value(name = "paced-1000")]
     Paced1000,
-    /// 10,000 requests per second on one connection
-    #[value(name = "paced-10000")]
-    Paced10000,
 }
 
 impl Scenario {
@@ -92,9 +82,6 @@ pub(crate) struct Amount {
     /// Number of connections in the `idle` scenario
     #[arg(long, default_value_t = 10_000)]
     pub(crate) idle: u64,
-    /// Number of connections in the `many` scenario
-    #[arg(long, default_value_t = 1_000)]
-    pub(crate) many: u64,
     /// Number of client processes in the `incast` scenario
     #[arg(long, default_value_t = 128)]
     pub(crate) senders: u64,
@@ -149,7 +136,7 @@ mod request {
     pub(super) const PING_PONG: u8 = b'p';
     pub(super) const CONNECT: u8 = b'c';
     pub(super) const IDLE: u8 = b'i';
-    pub(super) const MANY: u8 = b'm';
+    pub(super) const UPLOAD: u8 = b'm';
     pub(super) const COUNTS: u8 = b'n';
     pub(super) const REPORT: u8 = b'r';
     pub(super) const ECHO: u8 = b'e';
@@ -178,17 +165,16 @@ struct Served<S> {
 impl<P: Peer> Workloads for Streams<P> {
     fn serve(&self, scenario: Scenario, at: SocketAddr, amount: &Amount) -> io::Result<()> {
         let (listener, address) = self.0.listen(at)?;
-        let many = match scenario {
-            Scenario::Many => amount.many,
+        let senders = match scenario {
             Scenario::Incast => amount.senders,
             _ => 0,
         };
         let served = Arc::new(Served {
             pattern: Pattern::new(),
             held: Mutex::default(),
-            counts: (0..many).map(|_| AtomicU64::new(0)).collect(),
+            counts: (0..senders).map(|_| AtomicU64::new(0)).collect(),
         });
-        system::announce(address)?;
+        announce(address)?;
         let (peer, tasks) = (self.0.clone(), self.0.tasks());
         if scenario == Scenario::Http {
             return tasks.run(P::serve_http(listener, requests::router()));
@@ -200,20 +186,7 @@ impl<P: Peer> Workloads for Streams<P> {
             };
             return tasks.run(spawn_for_each(peer, listener, served, read_max));
         }
-        // Start one worker per concurrently active connection. Idle connections share one worker.
-        let at_once = match scenario {
-            Scenario::Connects64 => connects::AT_ONCE,
-            Scenario::Many => amount.many + 1,
-            _ => 1,
-        };
-        let listener = Arc::new(listener);
-        let work = || accept_for_ever(peer.clone(), listener.clone(), served.clone());
-        let others: Vec<_> = (1..at_once)
-            .map(|_| tasks.start(work()))
-            .collect::<Result<_, _>>()?;
-        let ended = tasks.run(work());
-        drop(others);
-        ended
+        tasks.run(accept_for_ever(peer, listener, served))
     }
 
     fn measure(
@@ -230,10 +203,8 @@ impl<P: Peer> Workloads for Streams<P> {
             Scenario::PingPong | Scenario::BusyPingPong => {
                 tasks.run(ping_pong::play(peer, server, time))
             }
-            Scenario::Connects => connects::make(&peer, server, 1, time),
-            Scenario::Connects64 => connects::make(&peer, server, connects::AT_ONCE, time),
+            Scenario::Connects => tasks.join(tasks.start(connects::make(peer, server, time))?),
             Scenario::Idle => tasks.run(idle::rest(peer, server, amount.idle)),
-            Scenario::Many => many::send(&peer, server, amount.many, time),
             Scenario::ThreadPerConnection => tasks.run(requests::reconnect(peer, server, time)),
             Scenario::Incast => incast::run(&peer, server, amount),
             Scenario::Echo64 => requests::saturate(&peer, server, Protocol::Echo, 64, time),
@@ -242,7 +213,6 @@ impl<P: Peer> Workloads for Streams<P> {
             Scenario::Http => requests::saturate(&peer, server, Protocol::Http, 64, time),
             Scenario::SmallWrites => tasks.run(small_writes::send(peer, server, time)),
             Scenario::Paced1000 => tasks.run(requests::pace(peer, server, 1_000, time)),
-            Scenario::Paced10000 => tasks.run(requests::pace(peer, server, 10_000, time)),
         }
     }
 }
@@ -250,7 +220,7 @@ impl<P: Peer> Workloads for Streams<P> {
 /// Serves connections one at a time, until the listener fails.
 async fn accept_for_ever<P: Peer>(
     peer: Arc<P>,
-    listener: Arc<P::Listener>,
+    listener: P::Listener,
     served: Arc<Served<P::Stream>>,
 ) -> io::Result<()> {
     let mut buffer = Buffer::new(READ_MAX);
@@ -299,8 +269,8 @@ async fn serve_one<S: Stream>(
         [request::CONNECT] => connects::serve(stream, buffer).await,
         [request::IDLE] => idle::serve(stream, served).await,
         [request::REPORT] => idle::report(stream, buffer).await,
-        [request::MANY] => many::serve(stream, buffer, served).await,
-        [request::COUNTS] => many::report(stream, buffer, served).await,
+        [request::UPLOAD] => incast::serve(stream, buffer, served).await,
+        [request::COUNTS] => incast::report(stream, buffer, served).await,
         [request::ECHO] => requests::echo(stream, buffer).await,
         [request::SMALL_WRITES] => small_writes::serve(stream, buffer, &served.pattern).await,
         [request::USAGE] => usage::serve(stream, buffer).await,
@@ -322,20 +292,4 @@ async fn pause(tasks: &Tasks, time: Duration) {
         Tasks::Threads => system::pause(time),
         Tasks::Tokio(_) => tokio::time::sleep(time).await,
     }
-}
-
-/// Runs `count` instances of `work` concurrently, and returns all their results.
-fn at_once<P: Peer, T: Send + 'static, F>(
-    peer: &Arc<P>,
-    count: u64,
-    work: impl Fn(u64) -> F,
-) -> io::Result<Vec<T>>
-where
-    F: Future<Output = io::Result<T>> + Send + 'static,
-{
-    let tasks = peer.tasks();
-    let started: Vec<_> = (0..count)
-        .map(|number| tasks.start(work(number)))
-        .collect::<Result<_, _>>()?;
-    started.into_iter().map(|task| tasks.join(task)).collect()
 }

@@ -1,11 +1,9 @@
-//! Reads this process's resource usage, and announces a server's address to its parent.
+//! Reads this process's resource usage.
 
 use std::fs;
-use std::io::{self, Read, Write};
-use std::net::SocketAddr;
-use std::process::exit;
+use std::io;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
 use nix::sys::time::TimeVal;
@@ -21,12 +19,6 @@ const SOCKET_OBJECTS: [&str; 7] = [
     "filp",
 ];
 
-/// Returns the current real time.
-#[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
-pub(crate) fn now() -> Instant {
-    Instant::now()
-}
-
 /// Sleeps on the current thread.
 #[expect(
     clippy::disallowed_methods,
@@ -34,11 +26,6 @@ pub(crate) fn now() -> Instant {
 )]
 pub(crate) fn pause(time: Duration) {
     thread::sleep(time);
-}
-
-/// Converts a duration to nanoseconds, saturating at `u64::MAX`.
-pub(crate) fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Returns the CPU time of this process, including threads that have exited.
@@ -102,20 +89,4 @@ pub(crate) fn socket_memory() -> Option<u64> {
 pub(crate) fn raise_file_limit() -> io::Result<()> {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     Ok(setrlimit(Resource::RLIMIT_NOFILE, most, most)?)
-}
-
-/// Prints the server's address, and makes this process exit when its parent does.
-///
-/// # Errors
-///
-/// Fails if standard output cannot be flushed.
-pub(crate) fn announce(address: SocketAddr) -> io::Result<()> {
-    println!("{address}");
-    io::stdout().flush()?;
-    thread::spawn(|| {
-        // The parent holds the other end of stdin, so this read returns when the parent exits.
-        let _ = io::stdin().read(&mut [0]);
-        exit(0);
-    });
-    Ok(())
 }

@@ -9,14 +9,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_benchkit::now;
+use aqueduct_benchkit::pattern::Pattern;
+use aqueduct_benchkit::statistics::nanos;
 use aqueduct_transports::stream::{
     Buffer, Peer, READ_MAX, Stream, read_exact, read_numbers, wait_for_close, write_numbers,
 };
 use bytes::Bytes;
 
 use super::{Figures, figures, request, wide, wrong};
-use crate::pattern::Pattern;
-use crate::system::{self, nanos, now};
+use crate::system;
 
 const WRITE: usize = 64 << 10;
 /// The size of a block in bytes, excluding its `MORE` byte.
@@ -25,7 +27,7 @@ const MORE: u8 = 1;
 const END: u8 = 0;
 
 /// Returns the throughput in MB/s, and the CPU seconds of both processes per GiB.
-pub(crate) fn rates(bytes: u64, elapsed: Duration, processor: Duration) -> Figures {
+fn rates(bytes: u64, elapsed: Duration, processor: Duration) -> Figures {
     let bytes = bytes as f64;
     figures([
         ("MB/s", bytes / elapsed.as_secs_f64() / 1e6),

@@ -1,42 +1,30 @@
-//! Connection rate: repeatedly connects, exchanges one byte and closes, on 1 or 64 tasks.
+//! Connection rate: repeatedly connects, exchanges one byte and closes.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_benchkit::now;
 use aqueduct_transports::stream::{Buffer, Peer, Stream, read_exact, wait_for_close};
 use bytes::Bytes;
 
-use super::{Figures, at_once, figures, request, wrong};
-use crate::system::now;
+use super::{Figures, figures, request, wrong};
 
-/// The number of concurrent connections in `connects-64`.
-pub(super) const AT_ONCE: u64 = 64;
 const BYTE: &[u8] = &[request::CONNECT];
 
-/// Runs `tasks` connect loops for `time`, and returns the total connections per second.
-pub(super) fn make<P: Peer>(
-    peer: &Arc<P>,
+/// Connects for `time`, and returns the connections per second.
+pub(super) async fn make<P: Peer>(
+    peer: Arc<P>,
     server: SocketAddr,
-    tasks: u64,
     time: Duration,
 ) -> io::Result<Figures> {
-    let begin = now();
-    let end = begin + time;
-    let made = at_once(peer, tasks, |_| {
-        let peer = peer.clone();
-        async move {
-            let mut made = 0_u64;
-            let mut buffer = Buffer::new(1);
-            while now() < end {
-                connect_once(&*peer, server, &mut buffer).await?;
-                made += 1;
-            }
-            Ok(made)
-        }
-    })?;
-    let rate = made.iter().sum::<u64>() as f64 / begin.elapsed().as_secs_f64();
+    let (begin, mut buffer, mut made) = (now(), Buffer::new(1), 0_u64);
+    while begin.elapsed() < time {
+        connect_once(&*peer, server, &mut buffer).await?;
+        made += 1;
+    }
+    let rate = made as f64 / begin.elapsed().as_secs_f64();
     Ok(figures([("a second", rate)]))
 }
 

@@ -8,13 +8,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_benchkit::statistics::nanos;
 use aqueduct_transports::stream::{
     Buffer, Peer, Stream, read_exact, read_numbers, wait_for_close, write_numbers,
 };
 use bytes::Bytes;
 
 use super::{Figures, Served, figures, pause, request};
-use crate::system::{self, nanos};
+use crate::system;
 
 /// The delay before measuring, so that delayed ACKs and the release of buffers are not counted.
 const SETTLE: Duration = Duration::from_millis(1_500);

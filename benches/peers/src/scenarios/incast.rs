@@ -8,17 +8,21 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::process::{ChildStdout, Command, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use aqueduct_benchkit::now;
+use aqueduct_benchkit::pattern::Pattern;
 use aqueduct_benchkit::peer::Running;
-use aqueduct_transports::stream::{Peer, Stream, write_numbers};
+use aqueduct_benchkit::statistics::nanos;
+use aqueduct_transports::stream::{Buffer, Peer, READ_MAX, Stream, read_numbers, write_numbers};
 use bytes::Bytes;
 
-use super::many::{WRITE, counts, jain};
 use super::usage::Meter;
-use super::{Amount, Figures, figures, pause, request, wide};
-use crate::pattern::Pattern;
-use crate::system::{now, processor_time};
+use super::{Amount, Figures, Served, figures, pause, request, wide, wrong};
+use crate::system::processor_time;
+
+const WRITE: usize = 64 << 10;
 
 pub(super) fn run<P: Peer>(
     peer: &Arc<P>,
@@ -116,7 +120,7 @@ async fn upload<P: Peer>(
 ) -> io::Result<Figures> {
     let pattern = Pattern::new();
     let mut stream = peer.connect(server).await?;
-    stream.write(Bytes::from_static(&[request::MANY])).await?;
+    stream.write(Bytes::from_static(&[request::UPLOAD])).await?;
     write_numbers(&mut stream, &[number]).await?;
     println!("connected");
     io::stdin().read_line(&mut String::new())?;
@@ -130,4 +134,67 @@ async fn upload<P: Peer>(
         ("CPU us", (processor_time() - before).as_secs_f64() * 1e6),
         ("retransmitted", retransmitted),
     ]))
+}
+
+/// Returns Jain's fairness index, which is 1 if all shares are equal.
+fn jain(shares: &[f64]) -> f64 {
+    let sum: f64 = shares.iter().sum();
+    let squares: f64 = shares.iter().map(|one| one * one).sum();
+    sum * sum / (shares.len() as f64 * squares)
+}
+
+/// Requests the byte count of each connection. Returns the server's timestamp and the counts.
+async fn counts(stream: &mut impl Stream, count: u64) -> io::Result<(Duration, Vec<u64>)> {
+    stream.write(Bytes::from_static(&[request::COUNTS])).await?;
+    let mut buffer = Buffer::new(8);
+    let mut counts = Vec::new();
+    for _ in 0..count {
+        let [one] = read_numbers(stream, &mut buffer).await?;
+        counts.push(one);
+    }
+    let [at] = read_numbers(stream, &mut buffer).await?;
+    Ok((Duration::from_nanos(at), counts))
+}
+
+/// Receives, verifies and counts the data of one sender.
+pub(super) async fn serve<S: Stream>(
+    mut stream: S,
+    buffer: &mut Buffer,
+    served: &Served<S>,
+) -> io::Result<()> {
+    let [number] = read_numbers(&mut stream, buffer).await?;
+    let index = usize::try_from(number).unwrap_or(usize::MAX);
+    let count = served.counts.get(index);
+    let count = count.ok_or_else(|| wrong("invalid connection number"))?;
+    let mut offset = 0;
+    loop {
+        let part = stream.read(buffer, READ_MAX).await?;
+        if part.is_empty() {
+            return Ok(());
+        }
+        if !served.pattern.matches(number, offset, part) {
+            return Err(wrong("the received data differs from what was sent"));
+        }
+        offset += wide(part.len());
+        count.store(offset, Ordering::Relaxed);
+    }
+}
+
+/// Responds to each request with all byte counts and a timestamp.
+pub(super) async fn report<S: Stream>(
+    mut stream: S,
+    buffer: &mut Buffer,
+    served: &Served<S>,
+) -> io::Result<()> {
+    let begin = now();
+    while !stream.read(buffer, 1).await?.is_empty() {
+        let counts: Vec<u64> = served
+            .counts
+            .iter()
+            .map(|one| one.load(Ordering::Relaxed))
+            .chain([nanos(begin.elapsed())])
+            .collect();
+        write_numbers(&mut stream, &counts).await?;
+    }
+    Ok(())
 }

@@ -5,20 +5,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_benchkit::now;
+use aqueduct_benchkit::pattern::Pattern;
 use aqueduct_transports::stream::{Buffer, Peer, Stream, read_exact};
 use bytes::Bytes;
 
 use super::{Figures, figures, request, wrong};
-use crate::pattern::Pattern;
-use crate::system::now;
 
-pub(crate) const MESSAGE: usize = 64;
+const MESSAGE: usize = 64;
 /// The total time is divided by this number to give the warm-up time. Samples from the warm-up are
 /// discarded.
 const WARM_UP: u32 = 10;
 
 /// Returns the median and the 99th percentile of the round-trip times, in microseconds.
-pub(crate) fn round_trips(mut times: Vec<Duration>) -> Figures {
+fn round_trips(mut times: Vec<Duration>) -> Figures {
     times.sort_unstable();
     let at = |percent: usize| {
         let index = (times.len() * percent / 100).min(times.len().saturating_sub(1));
@@ -30,14 +30,14 @@ pub(crate) fn round_trips(mut times: Vec<Duration>) -> Figures {
 }
 
 /// Collects round-trip times for a fixed duration.
-pub(crate) struct RttSampler {
+struct RttSampler {
     begin: std::time::Instant,
     time: Duration,
     times: Vec<Duration>,
 }
 
 impl RttSampler {
-    pub(crate) fn new(time: Duration) -> RttSampler {
+    fn new(time: Duration) -> RttSampler {
         RttSampler {
             begin: now(),
             time,
@@ -45,19 +45,19 @@ impl RttSampler {
         }
     }
 
-    pub(crate) fn is_running(&self) -> bool {
+    fn is_running(&self) -> bool {
         self.begin.elapsed() < self.time
     }
 
     /// Records a round trip that started at `from` and has just ended.
-    pub(crate) fn count(&mut self, from: std::time::Instant) {
+    fn count(&mut self, from: std::time::Instant) {
         let time = from.elapsed();
         if self.begin.elapsed() > self.time / WARM_UP {
             self.times.push(time);
         }
     }
 
-    pub(crate) fn end(self) -> Figures {
+    fn end(self) -> Figures {
         round_trips(self.times)
     }
 }

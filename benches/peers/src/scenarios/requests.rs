@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use aqueduct_benchkit::now;
+use aqueduct_benchkit::pattern::Pattern;
 use aqueduct_transports::stream::{Buffer, Peer, Stream};
 use axum::Router;
 use axum::routing::get;
@@ -15,8 +17,6 @@ use bytes::Bytes;
 
 use super::usage::{Meter, Usage};
 use super::{Figures, figures, pause, request, wrong};
-use crate::pattern::Pattern;
-use crate::system::now;
 
 /// The size of a request under full load.
 const MESSAGE: usize = 256;

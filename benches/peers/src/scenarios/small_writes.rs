@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_benchkit::pattern::Pattern;
 use aqueduct_transports::stream::{
     Buffer, Peer, READ_MAX, Stream, read_numbers, wait_for_close, write_numbers,
 };
@@ -12,7 +13,6 @@ use bytes::Bytes;
 
 use super::usage::Meter;
 use super::{Figures, figures, request, wide, wrong};
-use crate::pattern::Pattern;
 
 const WRITE: usize = 20;
 /// The number of writes per millisecond of the requested duration.

@@ -3,11 +3,12 @@
 use std::io;
 use std::net::SocketAddr;
 
+use aqueduct_benchkit::statistics::nanos;
 use aqueduct_transports::stream::{Buffer, Peer, Stream, read_numbers, write_numbers};
 use bytes::Bytes;
 
 use super::request;
-use crate::system::{self, nanos};
+use crate::system;
 
 /// The CPU time of both processes so far, and the server's resident memory.
 #[derive(Clone, Copy)]

@@ -12,12 +12,12 @@ use aqueduct::time::Time;
 use aqueduct::wire::{Batch, Meta, Slab, Transport};
 
 /// The largest UDP payload over IPv4 on Ethernet.
-pub const DATAGRAM: u16 = 1_472;
+const DATAGRAM: u16 = 1_472;
 /// The virtual time between batches. It keeps the RTT below 250 µs, where pacing is off.
 const STEP: Duration = Duration::from_micros(30);
 
 /// A client and a server with one connection between them.
-pub struct CorePair {
+pub(crate) struct CorePair {
     client: Host,
     server: Host,
     now: Time,
@@ -32,7 +32,7 @@ impl CorePair {
     ///
     /// # Panics
     /// If the configuration allows no connection.
-    pub fn new(config: Config) -> Self {
+    pub(crate) fn new(config: Config) -> Self {
         let config = Arc::new(config.with_udp_payload_max(DATAGRAM));
         let mut client = Host::new(1, "10.0.0.1:5000", &config);
         let mut server = Host::new(2, "10.0.0.2:4000", &config);
@@ -51,7 +51,7 @@ impl CorePair {
     }
 
     /// Uploads at least `bytes`, and returns the number of packets that the client sent.
-    pub fn upload(&mut self, bytes: u64) -> usize {
+    pub(crate) fn upload(&mut self, bytes: u64) -> usize {
         let (mut arrived, mut packets) = (0, 0);
         while arrived < bytes {
             self.client.write(&self.data);
@@ -63,7 +63,7 @@ impl CorePair {
     }
 
     /// Sends a request of `len` bytes, and waits for a response of the same size.
-    pub fn echo(&mut self, len: usize) {
+    pub(crate) fn echo(&mut self, len: usize) {
         let (mut written, mut answered) = (0, 0);
         while answered < len as u64 {
             written += self.client.write(&self.data[written..len]);
