@@ -144,7 +144,7 @@ step_benchmarks() {
     timeout 1200 cargo bench --bench throughput --bench rtt -- --quick --save-baseline ci
     find "$scratch" -path '*/ci/estimates.json' -printf '= saved %P\n' | grep .
     timeout 600 cargo test --locked --release --manifest-path benches/linkem/Cargo.toml
-    timeout 600 cargo test --locked --manifest-path benches/measure/Cargo.toml
+    timeout 600 cargo test --locked --manifest-path benches/compare/Cargo.toml
 }
 
 step_instructions() {

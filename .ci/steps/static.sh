@@ -1,7 +1,7 @@
 # Checks that run no aqueduct code.
 
 # Packages outside the workspace.
-separate=(benches/linkem benches/measure benches/{etcd,path,peers,transports} fuzz)
+separate=(benches/compare benches/linkem fuzz)
 
 step_format() {
     cargo fmt --all -- --check

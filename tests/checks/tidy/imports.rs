@@ -98,10 +98,7 @@ fn no_benchmark_has_an_import_cycle() {
     for root in ["/lib.rs", "/main.rs"] {
         for file in files("benches", root) {
             let directory = file.name.trim_end_matches(root);
-            // Each program in `bin` is a crate of its own.
-            let others = format!("{directory}/bin/");
-            let sources = implementation(directory).filter(|it| !it.name.starts_with(&others));
-            let cyclic = graph::cyclic(&graph::edges(directory, sources));
+            let cyclic = graph::cyclic(&edges(directory));
             cycles.extend(cyclic.iter().map(|edge| format!("{directory}: {edge}")));
         }
     }

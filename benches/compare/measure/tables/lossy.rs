@@ -1,4 +1,4 @@
-//! The encrypted transports on paths with random loss, from `benches/path`.
+//! The encrypted transports on paths with random loss, from `benches/compare/path`.
 
 use aqueduct_benchkit::figure::Figure;
 use aqueduct_benchkit::statistics::row;
@@ -8,7 +8,7 @@ use crate::plot::{self, Bar};
 use crate::results::Results;
 use crate::table::{Part, Table};
 
-/// A transport's name in `benches/path`, and its label.
+/// A transport's name in `benches/compare/path`, and its label.
 type Stack = (&'static str, &'static str);
 const STACKS: [Stack; 6] = [
     ("aqueduct:secure", "aqueduct"),
@@ -22,7 +22,7 @@ const STACKS: [Stack; 6] = [
 pub(super) const LOSS: Table = Table {
     name: "loss",
     help: "Goodput under loss",
-    programs: &["aqueduct-path", "linkem", "kcptun-server"],
+    programs: &["path", "linkem", "kcptun-server"],
     measure: |run| run.plan(&["loss", "--seconds=10"]),
     render: loss,
 };
@@ -67,7 +67,7 @@ fn loss(results: &Results) -> Outcome<Vec<Part>> {
 pub(super) const MESSAGES: Table = Table {
     name: "messages",
     help: "Message latency",
-    programs: &["aqueduct-path", "linkem", "kcptun-server"],
+    programs: &["path", "linkem", "kcptun-server"],
     measure: |run| run.plan(&["messages", "--seconds=25"]),
     render: messages,
 };

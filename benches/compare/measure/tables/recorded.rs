@@ -1,4 +1,4 @@
-//! The recorded links that `benches/path` replays.
+//! The recorded links that `benches/compare/path` replays.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ use crate::table::{Part, Table};
 pub(super) const TABLE: Table = Table {
     name: "recorded",
     help: "Recorded links",
-    programs: &["aqueduct-path", "linkem"],
+    programs: &["path", "linkem"],
     measure: replay,
     render: recorded,
 };
@@ -49,7 +49,7 @@ fn replay(run: &Run<'_>) -> Outcome<()> {
         .map(|(number, (_, options))| format!("{number} {options}\n"));
     fs::write(&list, String::from_iter(lines).replace('@', DIRECTORY))?;
     std::os::unix::fs::symlink(run.recordings, scratch.path().join(DIRECTORY))?;
-    let mut command = run.programs.command("aqueduct-path")?;
+    let mut command = run.programs.command("path")?;
     command.env("LINKEM", run.programs.path("linkem")?);
     command.arg("replay").arg(list);
     run.record(command.args(["--starts=0,40,80", "--jobs=9", "--also=tcp:cubic"]))

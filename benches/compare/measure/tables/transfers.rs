@@ -1,4 +1,4 @@
-//! Whole encrypted transfers on long paths, from `benches/path`.
+//! Whole encrypted transfers on long paths, from `benches/compare/path`.
 
 use aqueduct_benchkit::figure::{Figure, number};
 use aqueduct_benchkit::statistics::row;
@@ -12,14 +12,14 @@ use crate::table::{Part, Table};
 pub(super) const TABLE: Table = Table {
     name: "transfers",
     help: "Whole transfers on long paths",
-    programs: &["aqueduct-path", "linkem"],
+    programs: &["path", "linkem"],
     measure: |run| run.plan(&["transfers", &format!("--seconds={LIMIT}")]),
     render: transfers,
 };
 
 /// The seconds after which a transfer is stopped.
 const LIMIT: f64 = 60.0;
-/// Each transport's name in `benches/path`, and its label.
+/// Each transport's name in `benches/compare/path`, and its label.
 const STACKS: [(&str, &str); 4] = [
     ("aqueduct:secure", "aqueduct"),
     ("tls:bbr", "TLS on TCP, BBR"),

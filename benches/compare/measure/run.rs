@@ -92,9 +92,9 @@ impl Run<'_> {
         self.once(name, |file| Ok(fs::write(file, output(&mut command)?)?))
     }
 
-    /// Runs a plan of `benches/path`, which resumes by itself.
+    /// Runs a plan of `benches/compare/path`, which resumes by itself.
     pub(crate) fn plan(&self, arguments: &[&str]) -> Outcome<()> {
-        let mut command = self.programs.command("aqueduct-path")?;
+        let mut command = self.programs.command("path")?;
         command.env("LINKEM", self.programs.path("linkem")?);
         command.args(["run", &format!("--seeds={ROUNDS}")]);
         command

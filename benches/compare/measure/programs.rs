@@ -26,9 +26,7 @@ pub(crate) const TOOLS: &[(&str, &str)] = &[
     ("valgrind", "valgrind"),
 ];
 
-/// `--workspace` selects the same features for each program, so that they share their dependencies.
-const COMPARISON: &str =
-    "build --release --workspace --manifest-path benches/measure/Cargo.toml --bin";
+const COMPARISON: &str = "build --release --manifest-path benches/compare/Cargo.toml --bin";
 const LINKEM: &str = "build --release --manifest-path benches/linkem/Cargo.toml --bin";
 const BENCH: &str = "bench --no-run --bench";
 
@@ -36,14 +34,14 @@ const BENCH: &str = "bench --no-run --bench";
 pub(crate) const BUILDS: &[(&str, &str)] = &[
     // With an example, cargo selects the same features as for the benchmarks.
     ("aqueduct", "build --release --example sim_trace --bin"),
-    ("aqueduct-etcd", COMPARISON),
-    ("aqueduct-path", COMPARISON),
-    ("aqueduct-peers", COMPARISON),
     ("chain_versus_raft", BENCH),
     ("fleet", COMPARISON),
     ("instructions", BENCH),
+    ("kv_versus_etcd", COMPARISON),
     ("linkem", LINKEM),
     ("overload", BENCH),
+    ("path", COMPARISON),
+    ("peers", COMPARISON),
     ("sim_trace", "build --release --example"),
 ];
 

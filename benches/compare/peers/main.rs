@@ -1,7 +1,7 @@
 //! Compares aqueduct with kernel TCP, TLS and quinn in one run.
 //!
-//! `cargo run --release --manifest-path benches/peers/Cargo.toml` runs these scenarios between two
-//! processes:
+//! `cargo run --release --manifest-path benches/compare/Cargo.toml --bin peers` runs these scenarios
+//! between two processes:
 //!
 //! * `bulk`: throughput and CPU time of one connection that sends 64 KiB writes over loopback for
 //!   one second.

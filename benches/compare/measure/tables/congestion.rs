@@ -1,4 +1,4 @@
-//! The default congestion controller compared with kernel BBR, from `benches/path`.
+//! The default congestion controller compared with kernel BBR, from `benches/compare/path`.
 
 use aqueduct_benchkit::statistics::row;
 
@@ -12,7 +12,7 @@ const STACKS: [&str; 2] = ["aqueduct:default", "tcp:bbr"];
 pub(super) const DIFFICULT: Table = Table {
     name: "difficult",
     help: "Difficult paths",
-    programs: &["aqueduct-path", "linkem"],
+    programs: &["path", "linkem"],
     measure: |run| run.plan(&["difficult", "--seconds=10"]),
     render: difficult,
 };
@@ -40,7 +40,7 @@ fn difficult(results: &Results) -> Outcome<Vec<Part>> {
 pub(super) const COMPETITION: Table = Table {
     name: "competition",
     help: "Beside a CUBIC flow",
-    programs: &["aqueduct-path", "linkem"],
+    programs: &["path", "linkem"],
     measure: |run| run.plan(&["competition", "--seconds=32", "--jobs=3"]),
     render: competition,
 };

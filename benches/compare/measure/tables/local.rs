@@ -1,4 +1,4 @@
-//! Two processes on one machine without an emulated path, from `benches/peers`.
+//! Two processes on one machine without an emulated path, from `benches/compare/peers`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::table::{Part, Table};
 pub(super) const PLAINTEXT: Table = Table {
     name: "plaintext",
     help: "One machine, in plaintext",
-    programs: &["aqueduct-peers", "ip"],
+    programs: &["peers", "ip"],
     measure: |run| measure(run, PLAINTEXT_ROWS, &[]),
     render: plaintext,
 };
@@ -22,12 +22,12 @@ pub(super) const PLAINTEXT: Table = Table {
 pub(super) const ENCRYPTED: Table = Table {
     name: "encrypted",
     help: "One machine, with encryption",
-    programs: &["aqueduct-peers", "ip"],
+    programs: &["peers", "ip"],
     measure: |run| measure(run, ENCRYPTED_ROWS, &QUINN),
     render: encrypted,
 };
 
-/// A row: its label, and the scenario and metric of `benches/peers` that it shows.
+/// A row: its label, and the scenario and metric of `benches/compare/peers` that it shows.
 #[derive(Clone, Copy)]
 struct Workload(&'static str, &'static str, &'static str, Better);
 
@@ -108,7 +108,7 @@ fn measure(run: &Run<'_>, rows: &[(Workload, Pair)], others: &[&str]) -> Outcome
         variants.extend(pair.iter().chain(others));
     }
     for (scenario, variants) in scenarios {
-        let mut command = run.benchmark("aqueduct-peers", rounds(scenario))?;
+        let mut command = run.benchmark("peers", rounds(scenario))?;
         command.args(["--scenario", scenario, "--idle=2000"]);
         command.args(variants.iter().flat_map(|name| ["--only", name]));
         command.arg("--out").arg(run.results);

@@ -15,9 +15,9 @@ const ROUNDS: u64 = 5;
 pub(super) const ETCD: Table = Table {
     name: "etcd",
     help: "The store, compared with etcd",
-    programs: &["aqueduct-etcd", "linkem", "etcd", "ip", "nft"],
+    programs: &["kv_versus_etcd", "linkem", "etcd", "ip", "nft"],
     measure: |run| {
-        let mut command = run.benchmark("aqueduct-etcd", ROUNDS)?;
+        let mut command = run.benchmark("kv_versus_etcd", ROUNDS)?;
         command.arg("--linkem").arg(run.programs.path("linkem")?);
         run.record(command.arg("--data").arg(run.results))
     },
