@@ -1,8 +1,8 @@
 //! Congestion controllers, and the trait for writing your own.
 //!
 //! A [`Controller`] is notified of sent, acknowledged and lost packets, and supplies a window and a
-//! pacing rate. [`recovery`](crate::recovery) owns the packet records and timers. Sizes are in
-//! bytes including headers, and rates in bytes per second.
+//! pacing rate. The connection owns the packet records and timers. Sizes are in bytes including
+//! headers, and rates in bytes per second.
 //!
 //! ```text
 //!   packets sent, acknowledged, lost      AckSample, LostPacket, Congested
