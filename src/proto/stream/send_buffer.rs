@@ -327,9 +327,8 @@ impl SendBuffer {
         self.bursts == Bursts::Paused && self.bytes.len() > 0
     }
 
-    /// Detects back-to-back bursts of writes, for which the ring buffer stays allocated. Call it
-    /// before acknowledging data, with `is_recent` set if the previous data was acknowledged
-    /// recently.
+    /// Decides whether to keep the ring buffer when the next ACK empties it. It is kept if
+    /// `is_recent`, which says that the current burst of writes closely followed the previous one.
     pub(crate) fn before_ack(&mut self, is_recent: bool) {
         if self.is_between_bursts() {
             self.bursts = if is_recent {
