@@ -101,7 +101,7 @@
 //! | `secure` | `aqueduct::secure`: authentication and encryption, by rustls |
 //! | `sim` | `aqueduct::sim`, a deterministic network simulator |
 //! | `trace` | qlog traces, enabled by `Config::with_trace_dir` |
-//! | `rpc` | `aqueduct::{msg, detect, clock, discovery}`: RPC, failure detection, logical clocks |
+//! | `rpc` | `aqueduct::{msg, detect, clock, discovery}`: RPC, failure detection, logical clocks; and `tokio` |
 //! | `raft` | `aqueduct::raft`, your state machine on Raft, and its parts for openraft (Rust 1.90) |
 //! | `kv` | `aqueduct::kv`, a replicated key-value store (Rust 1.90) |
 //! | `chain` | `aqueduct::chain`, chain replication with `kv` as its control plane (Rust 1.90) |

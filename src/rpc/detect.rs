@@ -22,7 +22,6 @@ mod monitor_core;
 mod node;
 mod phi;
 mod pinger;
-#[cfg(feature = "tokio")]
 pub mod tokio;
 
 pub use beat::{BEAT_BYTES, Beat};

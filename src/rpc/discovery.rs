@@ -5,7 +5,6 @@
 //! [`Stream::connect`](aqueduct_net::Stream::connect).
 
 mod last;
-#[cfg(feature = "tokio")]
 pub(crate) mod names;
 
 use std::io;
@@ -48,7 +47,6 @@ impl<A: ToSocketAddrs + Send + Sync + ?Sized> Resolve for A {
 }
 
 /// Async name resolution.
-#[cfg(feature = "tokio")]
 pub mod tokio {
     use std::io;
     use std::net::SocketAddr;

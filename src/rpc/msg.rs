@@ -1,7 +1,7 @@
 //! RPC over a stream, with deadlines, cancellation and streaming bodies.
 //!
-//! * [`RpcClient`] and [`RpcServer`] are the blocking API. With the `tokio` feature, `msg::tokio`
-//!   has the async one.
+//! * [`RpcClient`] and [`RpcServer`] are the blocking API. It wraps the async one, which is in
+//!   [`tokio`].
 //! * [`Pool`] reconnects, and keeps urgent calls apart from bulk transfers.
 //! * [`Hello`] identifies each side. A wrong peer is refused before any call runs.
 //! * [`RpcError::maybe_executed`] says whether a retry could duplicate an effect. At-most-once
@@ -13,9 +13,9 @@
 
 mod backlog;
 pub(crate) mod backoff;
-mod body;
+mod blocking;
 mod calls;
-mod client;
+mod client_config;
 pub(crate) mod codec;
 mod dedup;
 mod error;
@@ -25,27 +25,20 @@ pub(crate) mod frame;
 pub(crate) mod frame_error;
 mod health;
 mod hello;
-mod link;
-mod link_core;
-mod pool;
 mod pool_core;
 mod recv_buffer;
 mod reply_cache;
 mod retry;
 mod scheduler;
-mod server;
 mod server_config;
-mod server_core;
 mod session;
 mod slots;
 mod stamping;
-#[cfg(feature = "tokio")]
 pub mod tokio;
 mod user_timeout;
-mod workers;
 
-pub use body::{BodyReader, BodyWriter};
-pub use client::{CallOptions, ClientConfig, RpcClient};
+pub use blocking::{BodyReader, BodyWriter, CallCx, Pool, Reply, RpcClient, RpcServer, Service};
+pub use client_config::{CallOptions, ClientConfig};
 pub use codec::{Codec, CodecError, Json, Postcard};
 pub use dedup::{DedupLimits, DedupTable, Seen, Sequencer};
 pub use error::{RpcError, Status, code};
@@ -54,11 +47,9 @@ pub use flow::{BODY_WINDOW, BODY_WINDOW_MAX, CONNECTION_WINDOW};
 pub use frame::{FRAME_BYTES_MAX, FRAME_BYTES_MIN};
 pub use health::Health;
 pub use hello::{Hello, Mismatch, NAME_BYTES_MAX};
-pub use pool::Pool;
 pub use pool_core::Class;
 pub use pool_core::{PoolConfig, PoolState};
 pub use reply_cache::AtMostOnceConfig;
-pub use server::{CallCx, Reply, RpcServer, Service};
 pub use server_config::ServerConfig;
 pub use session::{CALLS_MAX, Event, INLINE_BYTES_MAX, Request, Role, Session};
 pub use stamping::Stamping;

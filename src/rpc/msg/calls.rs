@@ -1,13 +1,12 @@
-//! The per-connection state that the blocking and async drivers share: the session, partial
-//! responses, buffered bodies and the handlers' cancellation signals.
+//! The state of a connection's calls: the session, partial responses, buffered bodies and the
+//! handlers' cancellation signals.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 use bytes::{Bytes, BytesMut};
+use tokio_util::sync::CancellationToken;
 
 use super::error::{RpcError, Status, code};
 use super::ext::Ext;
@@ -23,33 +22,14 @@ use crate::detect::Evidence;
 /// equals the peer's initial flow-control window for the connection.
 const UNSENT_MAX: u64 = CONNECTION_WINDOW;
 
-/// How long a closed session may take to send its last frames.
-const LINGER: Duration = Duration::from_secs(5);
-
-/// Returns how long a closed session may take to send its last frames, given the write timeout.
-pub(super) fn linger(write_timeout: Duration) -> Duration {
-    write_timeout.min(LINGER)
-}
-
 /// The callback that receives the result of a call.
 pub(super) type Done = Box<dyn FnOnce(Result<Bytes, RpcError>) + Send>;
 
 /// The callback that receives the RTT of a ping.
 pub(super) type OnPong = Box<dyn FnOnce(Duration) + Send>;
 
-/// A signal that tells a handler that its call has been cancelled.
-pub(super) trait Signal: Clone + Default {
-    fn raise(&self);
-}
-
-impl Signal for Arc<AtomicBool> {
-    fn raise(&self) {
-        self.store(true, Ordering::Release);
-    }
-}
-
 /// A session, with the callbacks, buffers and signals of its open calls.
-pub(super) struct Calls<S> {
+pub(super) struct Calls {
     pub(super) session: Session,
     pub(super) peer: Option<Hello>,
     pub(super) closed: Option<RpcError>,
@@ -58,7 +38,7 @@ pub(super) struct Calls<S> {
     /// The outgoing calls whose response is collected in memory.
     pub(super) responses: BTreeMap<u64, PartialResponse>,
     /// The cancellation signals of incoming calls.
-    pub(super) cancels: BTreeMap<u64, S>,
+    pub(super) cancels: BTreeMap<u64, CancellationToken>,
     /// The IDs of the incoming calls whose handlers keep running if the connection is lost, because
     /// a retry can fetch the stored response. Each also has an entry in `cancels`.
     pub(super) detached: BTreeSet<u64>,
@@ -76,16 +56,16 @@ pub(super) struct PartialResponse {
 }
 
 /// Work that the driver must do after releasing the lock.
-pub(super) enum Action<S> {
+pub(super) enum Action {
     Done(Done, Result<Bytes, RpcError>),
     Pong(OnPong, Duration),
-    Request(Request, S),
+    Request(Request, CancellationToken),
     Oneway(u16, Ext, Bytes),
-    /// Raises a handler's cancellation signal. This may wake tasks, so the lock must not be held.
-    Raise(S),
+    /// Raises a signal, such as a handler's cancellation. This may wake tasks, so the lock must not be held.
+    Raise(CancellationToken),
 }
 
-impl<S: Signal> Calls<S> {
+impl Calls {
     pub(super) fn new(session: Session) -> Self {
         Calls {
             session,
@@ -176,7 +156,6 @@ impl<S: Signal> Calls<S> {
     }
 
     /// Cancels a call and drops its callback.
-    #[cfg(feature = "tokio")]
     pub(super) fn forget(&mut self, id: u64) {
         self.responses.remove(&id);
         self.session.cancel(id);
@@ -230,7 +209,7 @@ impl<S: Signal> Calls<S> {
 
     /// Removes and returns the cancellation signals of the handlers that keep running after the
     /// connection is lost.
-    pub(super) fn take_detached(&mut self) -> Vec<S> {
+    pub(super) fn take_detached(&mut self) -> Vec<CancellationToken> {
         let ids = std::mem::take(&mut self.detached).into_iter();
         ids.filter_map(|id| self.cancels.get(&id).cloned())
             .collect()
@@ -279,7 +258,7 @@ impl<S: Signal> Calls<S> {
 
     // --- Events ---
 
-    pub(super) fn take_events(&mut self) -> Vec<Action<S>> {
+    pub(super) fn take_events(&mut self) -> Vec<Action> {
         let mut actions = Vec::new();
         while let Some(event) = self.session.poll_event() {
             self.on_event(event, &mut actions);
@@ -287,7 +266,7 @@ impl<S: Signal> Calls<S> {
         actions
     }
 
-    pub(super) fn on_event(&mut self, event: Event, actions: &mut Vec<Action<S>>) {
+    pub(super) fn on_event(&mut self, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Ready(hello) => {
                 self.peer = Some(hello);
@@ -298,7 +277,7 @@ impl<S: Signal> Calls<S> {
                     self.recv_buffers
                         .insert(request.id, RecvBuffer::new(request.body.clone()));
                 }
-                let cancelled = S::default();
+                let cancelled = CancellationToken::new();
                 self.cancels.insert(request.id, cancelled.clone());
                 actions.push(Action::Request(request, cancelled));
             }
@@ -338,7 +317,7 @@ impl<S: Signal> Calls<S> {
         }
     }
 
-    fn on_response(&mut self, id: u64, body: Bytes, more: bool, actions: &mut Vec<Action<S>>) {
+    fn on_response(&mut self, id: u64, body: Bytes, more: bool, actions: &mut Vec<Action>) {
         if let Some(buffer) = self.recv_buffers.get_mut(&id) {
             buffer.push_inline(body);
             if !more {
@@ -354,7 +333,7 @@ impl<S: Signal> Calls<S> {
         }
     }
 
-    fn on_chunk(&mut self, id: u64, data: Bytes, actions: &mut Vec<Action<S>>) {
+    fn on_chunk(&mut self, id: u64, data: Bytes, actions: &mut Vec<Action>) {
         if let Some(buffer) = self.recv_buffers.get_mut(&id) {
             return buffer.push(data);
         }

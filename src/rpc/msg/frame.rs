@@ -187,7 +187,6 @@ impl Parser {
     }
 
     /// Like [`Parser::push`], but empties `bytes`, and avoids the copy if nothing is buffered.
-    #[cfg(feature = "tokio")]
     pub(super) fn take(&mut self, bytes: &mut BytesMut) {
         if self.buffer.is_empty() {
             std::mem::swap(&mut self.buffer, bytes);
@@ -198,7 +197,6 @@ impl Parser {
     }
 
     /// Takes the buffered input, so that the driver can read more into the same buffer.
-    #[cfg(feature = "tokio")]
     pub(super) fn give_back(&mut self) -> BytesMut {
         std::mem::take(&mut self.buffer)
     }

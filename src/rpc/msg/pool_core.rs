@@ -9,7 +9,7 @@
 //!             +-------- backoff <-- if it failed soon after opening
 //! ```
 //!
-//! The blocking and async pools drive this state machine, and open the connections for it.
+//! The async pool drives this state machine, and opens the connections for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use aqueduct_proto::time::Time;
 
 use super::backoff::Backoff;
-use super::client::ClientConfig;
+use super::client_config::ClientConfig;
 use super::error::RpcError;
 use super::session::CALLS_MAX;
 

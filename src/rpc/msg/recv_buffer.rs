@@ -67,7 +67,6 @@ impl RecvBuffer {
     }
 
     /// Returns whether data or the end of the body is available.
-    #[cfg(feature = "tokio")]
     pub(super) fn is_readable(&self) -> bool {
         !self.chunks.is_empty() || self.end.is_some()
     }

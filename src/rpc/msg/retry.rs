@@ -1,12 +1,11 @@
-//! Decides whether a pool retries a call, and after what delay. The blocking and async pools both
-//! drive this state machine.
+//! Decides whether a pool retries a call, and after what delay.
 
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
 use super::backoff::Backoff;
-use super::client::CallOptions;
+use super::client_config::CallOptions;
 use super::error::{RpcError, code};
 use super::hello::Mismatch;
 use super::pool_core::PoolConfig;

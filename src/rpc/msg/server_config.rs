@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use super::client::pings;
+use super::client_config::pings;
 use super::hello::Hello;
 use super::session::{Role, Session};
 use super::stamping::Stamping;
@@ -27,8 +27,8 @@ pub struct ServerConfig {
     /// How long a client may stall while sending a request or reading a response. If the server
     /// collects a request in memory, at least 16 KiB must arrive in each such period. Default 30 s.
     pub body_timeout: Duration,
-    /// The maximum number of concurrent connections, each of which uses two threads. Further
-    /// connections are closed. Default 1,024.
+    /// The maximum number of concurrent connections. Further connections are closed. Default
+    /// 1,024.
     pub connections: usize,
     /// Detects a dead client. By default it pings after 10 s of silence and disconnects after 30 s.
     pub pings: Option<Pinger<Deadline>>,

@@ -402,7 +402,6 @@ impl Session {
 
     /// Lets a call outlast its timeout until no part of a large message has arrived for `stall`.
     /// That message is its response, or one that its response may be queued behind.
-    #[cfg(feature = "tokio")]
     pub(super) fn extend_while_receiving(&mut self, id: u64, stall: Option<Duration>) {
         if let Some(call) = self.calls.get_mut(&id) {
             call.stall = stall;

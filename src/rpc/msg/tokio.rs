@@ -29,15 +29,18 @@
 //! not drop the handler, but [`CallCx::cancelled`] completes.
 
 mod body;
+mod cancellation;
 mod client;
+mod connection;
 mod driver;
-mod link;
 mod pool;
 mod server;
+mod spawn;
 pub(crate) mod window;
 mod workers;
 
 pub use body::{BodyReader, BodyWriter};
+pub(super) use cancellation::Cancellation;
 pub use client::RpcClient;
 pub use pool::Pool;
 pub use server::{CallCx, Reply, RpcServer, Service};

@@ -1,6 +1,6 @@
 //! Tests of the blocking RPC API over real sockets (docs/RPC.md).
 
-mod service;
+pub(super) mod service;
 
 use std::io::{Read, Write};
 use std::sync::Arc;

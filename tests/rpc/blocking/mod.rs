@@ -4,3 +4,4 @@ mod calls;
 mod calls_close;
 mod detect;
 mod pools;
+mod threads;

@@ -1,20 +1,18 @@
-//! Tests that the drivers' shared state retains no data that will never be read.
+//! Tests that the state of the calls retains no data that will never be read.
 
 use super::*;
 use crate::msg::session::Role;
 
-type Core = Calls<Arc<AtomicBool>>;
-
 /// A driver's state without a stream, connected to a peer session.
 struct Pair {
-    core: Core,
+    core: Calls,
     peer: Session,
 }
 
 impl Pair {
     fn open() -> Self {
         let mut pair = Pair {
-            core: Core::new(Session::new(Role::Acceptor, Hello::default())),
+            core: Calls::new(Session::new(Role::Acceptor, Hello::default())),
             peer: Session::new(Role::Connector, Hello::default()),
         };
         pair.run();
@@ -22,7 +20,7 @@ impl Pair {
     }
 
     /// Exchanges frames until both sides are idle, and returns the driver's pending actions.
-    fn run(&mut self) -> Vec<Action<Arc<AtomicBool>>> {
+    fn run(&mut self) -> Vec<Action> {
         let mut actions = Vec::new();
         loop {
             let mut is_quiet = true;

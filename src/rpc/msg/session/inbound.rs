@@ -3,7 +3,6 @@
 
 use aqueduct_proto::time::Time;
 use bytes::Buf;
-#[cfg(feature = "tokio")]
 use bytes::BytesMut;
 
 use super::{CALLS_MAX, Event, INLINE_BYTES_MAX, Phase, Request, Served, Session, error_frame};
@@ -34,7 +33,6 @@ impl Session {
 
     /// Like [`Session::handle_bytes`], but borrows the driver's read buffer to avoid a copy. An
     /// incomplete frame is left in `input`, and the driver must append to it.
-    #[cfg(feature = "tokio")]
     pub(in crate::msg) fn handle_input(&mut self, now: Time, input: &mut BytesMut) {
         if self.is_closed() {
             return input.clear();

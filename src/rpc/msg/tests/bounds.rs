@@ -126,7 +126,6 @@ fn excess_calls_are_refused_in_bounded_memory() {
 
 /// Passing the read buffer to the session must have the same result as copying from it, even with
 /// incomplete frames and paused input.
-#[cfg(feature = "tokio")]
 #[test]
 fn zero_copy_input_matches_copied_input() {
     let mut calls = Vec::new();

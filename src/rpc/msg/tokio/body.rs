@@ -11,10 +11,9 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-use super::link::Link;
+use super::connection::{CloseOnDrop, Connection};
 use crate::msg::error::{RpcError, stall_error};
 use crate::msg::flow::CHUNK_BYTES;
-use crate::msg::link_core::{CloseOnDrop, LinkCore};
 use crate::msg::recv_buffer::{Next, append_within};
 
 /// A timeout for the peer's progress on a body. It starts when the task first has to wait.
@@ -51,9 +50,9 @@ impl StallTimer {
 /// before the end of a response also cancels the call.
 #[derive(Debug)]
 pub struct BodyReader {
-    link: Option<Arc<Link>>,
+    connection: Option<Arc<Connection>>,
     /// Keeps the connection open while a response is being read.
-    owner: Option<Arc<CloseOnDrop<Link>>>,
+    owner: Option<Arc<CloseOnDrop>>,
     id: u64,
     is_response: bool,
     current: Bytes,
@@ -64,7 +63,7 @@ impl BodyReader {
     /// Creates a reader for a body that is already in memory.
     pub(super) fn whole(body: Bytes) -> Self {
         BodyReader {
-            link: None,
+            connection: None,
             owner: None,
             id: 0,
             is_response: false,
@@ -73,10 +72,10 @@ impl BodyReader {
         }
     }
 
-    /// Creates a reader for a streamed body. The link must already have a buffer for call `id`.
-    pub(super) fn streamed(link: Arc<Link>, id: u64, is_response: bool) -> Self {
+    /// Creates a reader for a streamed body. The connection must already have a buffer for call `id`.
+    pub(super) fn streamed(connection: Arc<Connection>, id: u64, is_response: bool) -> Self {
         BodyReader {
-            link: Some(link),
+            connection: Some(connection),
             owner: None,
             id,
             is_response,
@@ -86,7 +85,7 @@ impl BodyReader {
     }
 
     /// Keeps the connection open until this reader is dropped.
-    pub(super) fn with_owner(mut self, owner: Arc<CloseOnDrop<Link>>) -> Self {
+    pub(super) fn with_owner(mut self, owner: Arc<CloseOnDrop>) -> Self {
         self.owner = Some(owner);
         self
     }
@@ -100,13 +99,13 @@ impl BodyReader {
     /// Returns whether the whole body arrived in its first frame, and thus has at most 64 KiB.
     #[doc(hidden)]
     pub fn is_buffered(&self) -> bool {
-        self.link.is_none()
+        self.connection.is_none()
     }
 
     /// Raises this body's flow-control window. See [`Session::widen`](crate::msg::Session::widen).
     pub fn widen(&self, window: u64) {
-        if let Some(link) = &self.link {
-            link.with(|core, _| core.session.widen(self.id, window));
+        if let Some(connection) = &self.connection {
+            connection.with(|core, _| core.session.widen(self.id, window));
         }
     }
 
@@ -118,7 +117,7 @@ impl BodyReader {
     /// # Cancel safety
     /// Cancelling drops the reader.
     pub async fn read_whole(mut self, max: usize) -> Result<Bytes, RpcError> {
-        if self.link.is_none() && self.current.len() <= max {
+        if self.connection.is_none() && self.current.len() <= max {
             return Ok(std::mem::take(&mut self.current));
         }
         // Restart the timeout only after a full chunk's worth of data. Otherwise a peer could
@@ -159,10 +158,10 @@ impl BodyReader {
         if !self.current.is_empty() {
             return Poll::Ready(Ok(Some(std::mem::take(&mut self.current))));
         }
-        let Some(link) = &self.link else {
+        let Some(connection) = &self.connection else {
             return Poll::Ready(Ok(None));
         };
-        let mut state = link.lock();
+        let mut state = connection.lock();
         let Some(buffer) = state.core.recv_buffers.get_mut(&self.id) else {
             return Poll::Ready(Ok(None));
         };
@@ -170,7 +169,7 @@ impl BodyReader {
             Next::Chunk(chunk, counted) => {
                 drop(state);
                 let id = self.id;
-                link.with(|core, _| core.session.consumed(id, counted));
+                connection.with(|core, _| core.session.consumed(id, counted));
                 self.timeout.on_progress(chunk.len());
                 Poll::Ready(Ok(Some(chunk)))
             }
@@ -205,12 +204,12 @@ impl AsyncRead for BodyReader {
 
 impl Drop for BodyReader {
     fn drop(&mut self) {
-        let Some(link) = self.link.take() else {
+        let Some(connection) = self.connection.take() else {
             return;
         };
         let (id, is_response) = (self.id, self.is_response);
-        link.lock().unregister_reader(id);
-        link.with(|core, _| core.on_reader_dropped(id, is_response));
+        connection.lock().unregister_reader(id);
+        connection.with(|core, _| core.on_reader_dropped(id, is_response));
         drop(self.owner.take());
     }
 }
@@ -219,9 +218,9 @@ impl Drop for BodyReader {
 /// aborts the call.
 #[derive(Debug)]
 pub struct BodyWriter {
-    link: Arc<Link>,
+    connection: Arc<Connection>,
     /// Keeps the connection open while a request is being written.
-    owner: Option<Arc<CloseOnDrop<Link>>>,
+    owner: Option<Arc<CloseOnDrop>>,
     id: u64,
     is_response: bool,
     is_finished: bool,
@@ -229,9 +228,9 @@ pub struct BodyWriter {
 }
 
 impl BodyWriter {
-    pub(super) fn new(link: Arc<Link>, id: u64, is_response: bool) -> Self {
+    pub(super) fn new(connection: Arc<Connection>, id: u64, is_response: bool) -> Self {
         BodyWriter {
-            link,
+            connection,
             owner: None,
             id,
             is_response,
@@ -241,7 +240,7 @@ impl BodyWriter {
     }
 
     /// Keeps the connection open until this writer is dropped.
-    pub(super) fn with_owner(mut self, owner: Arc<CloseOnDrop<Link>>) -> Self {
+    pub(super) fn with_owner(mut self, owner: Arc<CloseOnDrop>) -> Self {
         self.owner = Some(owner);
         self
     }
@@ -277,19 +276,21 @@ impl BodyWriter {
     fn end(&mut self) {
         if !std::mem::replace(&mut self.is_finished, true) {
             let (id, is_response) = (self.id, self.is_response);
-            self.link.with(|core, _| core.end_body(id, is_response));
+            self.connection
+                .with(|core, _| core.end_body(id, is_response));
         }
     }
 
     fn push(&mut self, chunk: Bytes) {
         let (id, len) = (self.id, chunk.len());
-        self.link.with(|core, _| core.session.push_body(id, chunk));
+        self.connection
+            .with(|core, _| core.session.push_body(id, chunk));
         self.timeout.on_progress(len);
     }
 
     /// Polls for buffer space, and returns how many bytes may be queued (at least 1).
     fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let mut state = self.link.lock();
+        let mut state = self.connection.lock();
         match state.core.session.body_capacity(self.id) {
             None => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
             Some(0) => {
@@ -333,9 +334,9 @@ impl AsyncWrite for BodyWriter {
 impl Drop for BodyWriter {
     fn drop(&mut self) {
         let (id, is_response) = (self.id, self.is_response);
-        self.link.lock().unregister_writer(id);
+        self.connection.lock().unregister_writer(id);
         if !self.is_finished {
-            self.link
+            self.connection
                 .with(|core, _| core.on_writer_dropped(id, is_response));
         }
         drop(self.owner.take());

@@ -16,15 +16,17 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::body::{BodyReader, BodyWriter};
+use super::connection::{CloseOnDrop, Connection};
 use super::driver;
-use super::link::Link;
-use crate::msg::client::{CallOptions, ClientConfig, check_hello};
+use super::spawn::{Spawn, as_task};
+use crate::detect::Evidence;
+use crate::msg::calls::Done;
+use crate::msg::client_config::{CallOptions, ClientConfig, check_hello};
 use crate::msg::codec::Codec;
 use crate::msg::error::RpcError;
 use crate::msg::ext::Ext;
 use crate::msg::health::Health;
 use crate::msg::hello::Hello;
-use crate::msg::link_core::{CloseOnDrop, LinkCore};
 use crate::msg::session::WRITE_TIMEOUT;
 use crate::msg::slots::Slots;
 
@@ -33,7 +35,7 @@ use crate::msg::slots::Slots;
 /// Clones share the connection, which closes when the last clone and the last body are dropped.
 #[derive(Clone, Debug)]
 pub struct RpcClient {
-    owner: Arc<CloseOnDrop<Link>>,
+    owner: Arc<CloseOnDrop>,
     config: ClientConfig,
 }
 
@@ -95,9 +97,19 @@ impl RpcClient {
         hello: Hello,
         config: ClientConfig,
     ) -> Result<Self, RpcError> {
+        RpcClient::over_with(stream, hello, config, as_task).await
+    }
+
+    /// Like [`RpcClient::over`], but `spawn` starts the connection's driver.
+    pub(in crate::msg) async fn over_with(
+        stream: Stream,
+        hello: Hello,
+        config: ClientConfig,
+        spawn: Spawn,
+    ) -> Result<Self, RpcError> {
         let transport = stream.blocking().try_clone();
         let transport = transport.map_err(|error| not_sent(&error))?;
-        RpcClient::start(stream, Some(transport), hello, config).await
+        RpcClient::start(stream, Some(transport), hello, config, spawn).await
     }
 
     /// Like [`RpcClient::over`], for any stream, such as TLS.
@@ -115,7 +127,7 @@ impl RpcClient {
         hello: Hello,
         config: ClientConfig,
     ) -> Result<Self, RpcError> {
-        RpcClient::start(io, None, hello, config).await
+        RpcClient::start(io, None, hello, config, as_task).await
     }
 
     async fn start(
@@ -123,27 +135,38 @@ impl RpcClient {
         transport: Option<aqueduct_net::Stream>,
         hello: Hello,
         config: ClientConfig,
+        spawn: Spawn,
     ) -> Result<Self, RpcError> {
         check_hello(&hello)?;
         let begin = |now: Time| config.session(now, hello);
-        let link = driver::spawn(Link::new(transport, begin, None), io, WRITE_TIMEOUT);
-        let owner = Arc::new(CloseOnDrop(link));
+        let connection = driver::start(
+            Connection::new(transport, begin, None),
+            io,
+            WRITE_TIMEOUT,
+            spawn,
+        );
+        let owner = Arc::new(CloseOnDrop(connection));
         owner.0.handshake().await?;
         Ok(RpcClient { owner, config })
     }
 
-    fn link(&self) -> &Arc<Link> {
+    fn connection(&self) -> &Arc<Connection> {
         &self.owner.0
     }
 
     /// Returns the peer's identity.
     pub fn peer(&self) -> Hello {
-        self.link().lock().core.peer.clone().unwrap_or_default()
+        self.connection()
+            .lock()
+            .core
+            .peer
+            .clone()
+            .unwrap_or_default()
     }
 
     /// Returns the key that the peer has authenticated with, in secure mode.
     pub fn peer_key(&self) -> Option<PeerKey> {
-        self.link().peer_key.clone()
+        self.connection().peer_key.clone()
     }
 
     /// Calls a method and waits for the response.
@@ -190,22 +213,35 @@ impl RpcClient {
         stall: Option<Duration>,
     ) -> Result<Bytes, RpcError> {
         let (done, response) = oneshot::channel();
-        let timeout: Option<Duration> = options.timeout.or(self.config.call_timeout);
-        let limits = (timeout, self.config.answer_max);
-        let call = (method, options.ext(), body);
-        let begun = self.link().with(|core, now| {
-            let done = |result| drop(done.send(result));
-            let begun = core.call(now, call, limits, Box::new(done));
-            begun.inspect(|id| core.session.extend_while_receiving(*id, stall))
-        });
+        let done = Box::new(|result| drop(done.send(result)));
+        let begun = self.begin_call((method, body), options, stall, done);
         let mut guard = CancelOnDrop {
-            link: self.link(),
+            connection: self.connection(),
             id: begun.map_err(|(error, _)| error)?,
             is_over: false,
         };
         let result = response.await;
         guard.is_over = true;
         result.unwrap_or_else(|_| Err(RpcError::Unknown("the connection's task has ended".into())))
+    }
+
+    /// Starts a call. `done` receives the response, in the driver task or wherever else the session
+    /// ends the call, so it must not block. If the call cannot start, `done` is returned with the
+    /// error.
+    pub(in crate::msg) fn begin_call(
+        &self,
+        (method, body): (u16, Bytes),
+        options: &CallOptions,
+        stall: Option<Duration>,
+        done: Done,
+    ) -> Result<u64, (RpcError, Done)> {
+        let timeout = options.timeout.or(self.config.call_timeout);
+        let limits = (timeout, self.config.answer_max);
+        let call = (method, options.ext(), body);
+        self.connection().with(|core, now| {
+            let begun = core.call(now, call, limits, done);
+            begun.inspect(|id| core.session.extend_while_receiving(*id, stall))
+        })
     }
 
     /// Calls a method, using `codec` to encode the request and decode the response.
@@ -236,12 +272,12 @@ impl RpcClient {
         method: u16,
         options: &CallOptions,
     ) -> Result<(BodyWriter, BodyReader), RpcError> {
-        let link = self.link();
+        let connection = self.connection();
         let (ext, timeout) = (options.ext(), options.timeout);
-        let id = link.with(|core, now| core.call_streaming(now, (method, ext), timeout))?;
+        let id = connection.with(|core, now| core.call_streaming(now, (method, ext), timeout))?;
         let (writer, reader) = (
-            BodyWriter::new(link.clone(), id, false),
-            BodyReader::streamed(link.clone(), id, true),
+            BodyWriter::new(connection.clone(), id, false),
+            BodyReader::streamed(connection.clone(), id, true),
         );
         let owner = &self.owner;
         Ok((
@@ -255,7 +291,7 @@ impl RpcClient {
     /// # Errors
     /// If it cannot be queued, such as [`RpcError::Overloaded`]. Nothing was sent.
     pub fn notify(&self, method: u16, body: Bytes) -> Result<(), RpcError> {
-        self.link()
+        self.connection()
             .with(|core, _| core.session.notify(method, Ext::default(), body))
     }
 
@@ -269,7 +305,7 @@ impl RpcClient {
     pub async fn ping(&self) -> Result<Duration, RpcError> {
         let (sender, receiver) = oneshot::channel();
         let on_pong = move |rtt| _ = sender.send(rtt);
-        self.link()
+        self.connection()
             .with(|core, now| core.ping(now, Box::new(on_pong)))?;
         let limit = self.config.call_timeout.unwrap_or(Duration::MAX);
         let receiver = timeout(limit, receiver).await;
@@ -277,24 +313,24 @@ impl RpcClient {
             .map_err(|_| RpcError::Deadline {
                 maybe_executed: false,
             })?
-            .map_err(|_| self.link().lock().core.ping_error())
+            .map_err(|_| self.connection().lock().core.ping_error())
     }
 
     /// Sends a ping without waiting for the pong. [`RpcClient::health`] shows when the peer last
     /// sent anything.
     #[doc(hidden)]
     pub fn send_ping(&self) {
-        self.link().with(|core, now| core.session.ping(now));
+        self.connection().with(|core, now| core.session.ping(now));
     }
 
     /// Returns whether part of a large request has yet to be written to the stream.
     pub(crate) fn has_queued_body(&self) -> bool {
-        self.link().lock().core.session.queued() > 0
+        self.connection().lock().core.session.queued() > 0
     }
 
     /// Returns the number of calls in progress.
     pub fn calls(&self) -> usize {
-        self.link().lock().core.session.calls()
+        self.connection().lock().core.session.calls()
     }
 
     /// Returns whether the session is open and the peer accepts calls.
@@ -304,22 +340,27 @@ impl RpcClient {
 
     /// Returns the source of idempotency keys, if the server offers at-most-once execution.
     pub(super) fn slots(&self) -> Option<Slots> {
-        self.link().lock().core.slots.clone()
+        self.connection().lock().core.slots.clone()
     }
 
     /// Returns the reason why no more calls can be made, if any.
     pub(super) fn failure(&self) -> Option<RpcError> {
-        self.link().lock().core.session.may_send().err()
+        self.connection().lock().core.session.may_send().err()
     }
 
     /// Returns the status of the connection.
     pub fn health(&self) -> Health {
-        self.link().health()
+        self.connection().health()
+    }
+
+    /// Returns transport-level information about the peer, even after the connection has ended.
+    pub(in crate::msg) fn evidence(&self) -> Evidence {
+        self.connection().evidence()
     }
 
     /// Sends GOAWAY. New calls from the peer are refused, and running ones finish.
     pub fn go_away(&self, why: &str) {
-        self.link().with(|core, _| core.session.go_away(why));
+        self.connection().with(|core, _| core.session.go_away(why));
     }
 }
 
@@ -329,7 +370,7 @@ fn not_sent(error: &io::Error) -> RpcError {
 
 /// Cancels a call if its future is dropped before the response arrives.
 struct CancelOnDrop<'c> {
-    link: &'c Arc<Link>,
+    connection: &'c Arc<Connection>,
     id: u64,
     is_over: bool,
 }
@@ -338,7 +379,7 @@ impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if !self.is_over {
             let id = self.id;
-            self.link.with(|core, _| core.forget(id));
+            self.connection.with(|core, _| core.forget(id));
         }
     }
 }

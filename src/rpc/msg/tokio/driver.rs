@@ -11,29 +11,38 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::link::Link;
-use crate::msg::calls::linger;
-use crate::msg::link_core::{LinkCore, READ_BYTES, WRITE_BYTES, fill_batch};
+use super::connection::Connection;
+use super::spawn::Spawn;
+
+/// The size of a read from the stream.
+const READ_BYTES: usize = 64 << 10;
+/// The target size of a write, which is two full GSO batches. An urgent frame waits behind at most
+/// one such write and the data in the stream's send buffer.
+const WRITE_BYTES: usize = 128 << 10;
+
+/// How long a closed session may take to send its last frames, unless the write timeout is shorter.
+const LINGER: Duration = Duration::from_secs(5);
 
 /// How many times the task reads and writes before it yields. One read can return 4,096 frames of
 /// the minimum size, which take a few milliseconds to process.
 const ROUNDS_MAX: usize = 2;
 
-/// Spawns the task that drives `link`. It fails the connection if `io` accepts no data for
+/// Spawns the task that drives `connection`. It fails the connection if `io` accepts no data for
 /// `write_timeout`.
-pub(super) fn spawn(
-    link: Link,
+pub(super) fn start(
+    connection: Connection,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     write_timeout: Duration,
-) -> Arc<Link> {
-    let link = Arc::new(link);
-    tokio::spawn(Driver::new(link.clone(), io, write_timeout));
-    link
+    spawn: Spawn,
+) -> Arc<Connection> {
+    let connection = Arc::new(connection);
+    spawn(Box::pin(Driver::new(connection.clone(), io, write_timeout)));
+    connection
 }
 
 /// The future that runs a session on a stream.
 pub(super) struct Driver<S> {
-    link: Arc<Link>,
+    connection: Arc<Connection>,
     io: S,
     /// The encoded frames being written. The stream has accepted the first `written` bytes.
     batch: Vec<u8>,
@@ -82,9 +91,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     ///
     /// # Panics
     /// In a runtime without a timer.
-    pub(super) fn new(link: Arc<Link>, io: S, write_timeout: Duration) -> Self {
+    pub(super) fn new(connection: Arc<Connection>, io: S, write_timeout: Duration) -> Self {
         Driver {
-            link,
+            connection,
             io,
             batch: Vec::with_capacity(WRITE_BYTES),
             written: 0,
@@ -147,7 +156,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             .get_or_insert_with(|| Box::pin(sleep(write_timeout)));
         let is_over = stalled.as_mut().poll(cx).is_ready();
         if is_over {
-            self.link.abort();
+            self.connection.abort();
             self.fail("the peer has stopped reading");
         }
         is_over
@@ -173,29 +182,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     fn next_batch(&mut self) -> bool {
         self.batch.clear();
         self.written = 0;
-        let mut state = self.link.lock();
-        fill_batch(&mut state.core.session, &mut self.batch);
+        let mut state = self.connection.lock();
+        let session = &mut state.core.session;
+        while self.batch.len() < WRITE_BYTES && session.poll_output_into(&mut self.batch) {}
         if self.batch.is_empty() {
             return false;
         }
         // Taking output may have resumed input processing, which produces events, and may have
         // freed buffer space for bodies.
-        self.link.unlock_and_dispatch(state);
+        self.connection.unlock_and_dispatch(state);
         true
     }
 
     /// Reads if the session accepts input. Returns whether there was any progress.
     fn read(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.is_broken || !self.link.lock().core.session.wants_input() {
+        if self.is_broken || !self.connection.lock().core.session.wants_input() {
             return false;
         }
         self.input.reserve(READ_BYTES);
         // The future can be dropped after one poll, because `read_buf` is cancel safe.
         match pin!(self.io.read_buf(&mut self.input)).poll(cx) {
-            Poll::Ready(Ok(0)) => self.link.close("the peer has closed the connection"),
+            Poll::Ready(Ok(0)) => self.connection.close("the peer has closed the connection"),
             Poll::Ready(Ok(_)) => {
                 let input = &mut self.input;
-                self.link
+                self.connection
                     .with(|core, now| core.session.handle_input(now, input));
             }
             Poll::Ready(Err(error)) => self.fail(&error.to_string()),
@@ -205,12 +215,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     }
 
     fn handle_deadlines(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(at) = self.link.lock().core.session.poll_timeout() else {
+        let Some(at) = self.connection.lock().core.session.poll_timeout() else {
             return false;
         };
-        let has_expired = self.timer.poll(at, self.link.clock().instant(at), cx);
+        let has_expired = self.timer.poll(at, self.connection.clock().instant(at), cx);
         if has_expired {
-            self.link.on_deadline(at);
+            self.connection.on_deadline(at);
         }
         has_expired
     }
@@ -220,13 +230,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     fn on_unwritable(&mut self, why: &str) {
         self.written = self.batch.len();
         self.is_unwritable = true;
-        (self.link).with(|core, _| core.session.handle_unwritable(why));
+        (self.connection).with(|core, _| core.session.handle_unwritable(why));
     }
 
     /// Ends the session because the stream has failed.
     fn fail(&mut self, why: &str) {
         self.is_broken = true;
-        self.link.close(why);
+        self.connection.close(why);
     }
 
     /// Returns whether the task can exit: the session has ended, and its last frames either have
@@ -235,14 +245,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         if self.is_broken {
             return true;
         }
-        let is_closed = self.link.lock().core.session.is_closed();
+        let is_closed = self.connection.lock().core.session.is_closed();
         if !is_closed && !self.is_unwritable {
             return false;
         }
-        let limit = linger(self.write_timeout);
+        let limit = self.write_timeout.min(LINGER);
         let over = self.linger.get_or_insert_with(|| Box::pin(sleep(limit)));
         if over.as_mut().poll(cx).is_ready() {
-            self.link.abort();
+            self.connection.abort();
             self.fail("the stream no longer accepts writes, and the peer has not closed it");
             return true;
         }
@@ -259,7 +269,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Driver<S> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let driver = &mut *self;
-        driver.link.register_driver(cx);
+        driver.connection.register_driver(cx);
         for _ in 0..ROUNDS_MAX {
             let made_progress = driver.round(cx);
             if driver.is_over(cx) {
@@ -276,6 +286,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Driver<S> {
 
 impl<S> Drop for Driver<S> {
     fn drop(&mut self) {
-        self.link.on_driver_dropped();
+        self.connection.on_driver_dropped();
     }
 }

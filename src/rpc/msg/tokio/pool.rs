@@ -1,11 +1,14 @@
 //! The async connection pool. It reconnects automatically, and keeps separate connections for each
 //! traffic class.
+//!
+//! Bodies on one connection are interleaved. But data already in the stream's send buffer, or
+//! awaiting retransmission, still delays everything behind it. Separate connections avoid this
+//! head-of-line blocking.
 
 use std::fmt;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::Stream;
@@ -13,14 +16,15 @@ use aqueduct_proto::Config;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use tokio::sync::Notify;
+use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
 use super::client::RpcClient;
+use super::spawn::{Spawn, as_task};
 use crate::discovery::tokio::Resolve;
-use crate::msg::client::{CallOptions, ClientConfig};
+use crate::msg::client_config::{CallOptions, ClientConfig};
 use crate::msg::error::RpcError;
 use crate::msg::hello::Hello;
-use crate::msg::pool::seed;
 use crate::msg::pool_core::{Choice, Class, PoolConfig, PoolCore, PoolState, PooledClient};
 use crate::msg::retry::{Retry, check_no_key};
 use crate::task_clock::TaskClock;
@@ -80,13 +84,14 @@ pub struct Pool {
 
 struct Shared {
     connect: Connect,
+    spawn_driver: Spawn,
     hello: Hello,
     config: PoolConfig,
     clock: TaskClock,
     core: Mutex<PoolCore<RpcClient>>,
     changed: Notify,
-    /// Whether the task that closes idle connections has been spawned.
-    is_sweeper_running: AtomicBool,
+    /// The task that closes idle connections. It starts after the first connection attempt.
+    sweeper: OnceLock<AbortHandle>,
 }
 
 impl Pool {
@@ -121,15 +126,27 @@ impl Pool {
     where
         O: Future<Output = io::Result<Stream>> + Send + 'static,
     {
+        let connect: Connect = Box::new(move |class| Box::pin(connect(class)));
+        Pool::with_spawn(connect, hello, config, as_task)
+    }
+
+    /// Like [`Pool::with`], but `spawn_driver` starts the driver of each connection.
+    pub(in crate::msg) fn with_spawn(
+        connect: Connect,
+        hello: Hello,
+        config: PoolConfig,
+        spawn_driver: Spawn,
+    ) -> Self {
         hello.assert_valid();
         let shared = Shared {
-            connect: Box::new(move |class| Box::pin(connect(class))),
+            connect,
+            spawn_driver,
             hello,
             clock: TaskClock::start(),
             core: Mutex::new(PoolCore::new(config.clone(), seed())),
             config,
             changed: Notify::new(),
-            is_sweeper_running: AtomicBool::new(false),
+            sweeper: OnceLock::new(),
         };
         Pool {
             shared: Arc::new(shared),
@@ -304,6 +321,11 @@ impl Pool {
     pub fn state(&self, class: Class) -> PoolState {
         self.shared.with(|core, now| core.state(now, class))
     }
+
+    /// Closes the idle connections now, and returns the time until another may expire.
+    pub(in crate::msg) fn sweep(&self) -> Option<Duration> {
+        self.shared.sweep()
+    }
 }
 
 impl Shared {
@@ -327,25 +349,48 @@ impl Shared {
             class,
         };
         let opened = match (self.connect)(class).await {
-            Ok(stream) => RpcClient::over(stream, self.hello.clone(), self.config.client()).await,
+            Ok(stream) => {
+                let (hello, config) = (self.hello.clone(), self.config.client());
+                RpcClient::over_with(stream, hello, config, self.spawn_driver).await
+            }
             Err(error) => Err(RpcError::NotSent(error.to_string())),
         };
         attempt.end(opened);
-        let has_sweeper = || self.is_sweeper_running.swap(true, Ordering::AcqRel);
-        if self.config.idle_timeout.is_some() && !has_sweeper() {
-            tokio::spawn(sweep(Arc::downgrade(&self)));
+        if self.config.idle_timeout.is_some() {
+            let spawn = || tokio::spawn(sweep(Arc::downgrade(&self))).abort_handle();
+            self.sweeper.get_or_init(spawn);
         }
     }
+
+    /// Closes connections that have been idle for too long, and returns the time until another may
+    /// expire.
+    fn sweep(&self) -> Option<Duration> {
+        self.with(|core, now| core.sweep(now).map(|at| at - now))
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        if let Some(sweeper) = self.sweeper.get() {
+            sweeper.abort();
+        }
+    }
+}
+
+/// Returns a seed for backoff jitter. If the system's random generator fails, all pools use the
+/// same delays.
+fn seed() -> u64 {
+    let mut seed = [0; 8];
+    let _ = getrandom::fill(&mut seed);
+    u64::from_ne_bytes(seed)
 }
 
 /// Closes connections that have been idle for too long, until the pool is dropped.
 async fn sweep(pool: std::sync::Weak<Shared>) {
     while let Some(shared) = pool.upgrade() {
-        let now = shared.clock.now();
-        let at = shared.with(|core, now| core.sweep(now));
-        let idle_timeout = shared.config.idle_timeout.unwrap_or(Duration::MAX);
+        let delay = shared.sweep().or(shared.config.idle_timeout);
         drop(shared);
-        sleep(at.map_or(idle_timeout, |at| at - now)).await;
+        sleep(delay.unwrap_or(Duration::MAX)).await;
     }
 }
 

@@ -1,39 +1,31 @@
 //! The async RPC server, which runs handlers as tasks.
 
+mod job;
+mod running_call;
 mod service;
 
 use std::fmt;
-use std::future::poll_fn;
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::task::Poll;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use aqueduct_net::tokio::{Listener, Stream};
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
-use futures_util::FutureExt;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
-use super::body::{BodyReader, BodyWriter};
-use super::link::Link;
-use super::workers::{self, Workers};
-use crate::msg::backlog::Backlog;
-use crate::msg::error::{Status, handler_panicked};
-use crate::msg::ext::Ext;
-use crate::msg::flow::CHUNK_BYTES;
-use crate::msg::hello::{Hello, NAME_BYTES_MAX};
-use crate::msg::link_core::{Incoming, LinkCore};
-use crate::msg::reply_cache::{AtMostOnceConfig, Registration, ReplyCache};
-use crate::msg::server_config::ServerConfig;
-use crate::msg::server_core::{Executor, Job, RunningCall, ServerCore, Start};
-use crate::msg::session::Request;
-use service::{AnyService, FnService};
-
+use super::connection::{Connection, Handler};
 use super::driver;
+use super::spawn::{Spawn, as_task};
+use super::workers::Workers;
+use crate::msg::backlog::Backlog;
+use crate::msg::error::Status;
+use crate::msg::hello::{Hello, NAME_BYTES_MAX};
+use crate::msg::reply_cache::{AtMostOnceConfig, Owner, Registration, ReplyCache};
+use crate::msg::server_config::ServerConfig;
+use job::{Handlers, Job};
+use service::FnService;
+
 pub use service::{CallCx, Reply, Service};
 
 /// An async RPC server. Dropping it closes its connections.
@@ -41,13 +33,28 @@ pub use service::{CallCx, Reply, Service};
 /// [`ServerConfig::threads`] limits the number of handler tasks. See the [module](super) for an
 /// example.
 pub struct RpcServer {
-    core: ServerCore<Shared>,
+    hello: Hello,
+    config: ServerConfig,
+    handlers: Arc<Handlers>,
+    workers: Arc<Workers<Job>>,
+    spawn_driver: Spawn,
+    connections: Mutex<Connections>,
+    /// Each connection holds a clone, so the reference count says how many exist.
+    counter: Arc<()>,
+    backlog: Backlog,
+    cache: Option<ReplyCache>,
+    /// The connections beyond the configured limit, for peers whose HELLO has a node name.
+    reserved: usize,
 }
 
-struct Shared {
-    service: Box<dyn AnyService>,
-    workers: Arc<Workers<Job<Shared>>>,
-    body_timeout: Duration,
+#[derive(Default)]
+struct Connections {
+    /// Those that have ended are removed once they are a fifth of the list.
+    all: Vec<Weak<Connection>>,
+    /// The number of connections admitted so far, which is used to number them.
+    count: u64,
+    /// The reason for refusing new connections, once the server is shutting down.
+    refusal: Option<String>,
 }
 
 impl RpcServer {
@@ -76,13 +83,33 @@ impl RpcServer {
     /// # Panics
     /// If `hello` is invalid. See [`Hello::is_valid`].
     pub fn with_service(hello: Hello, config: ServerConfig, service: impl Service) -> Self {
-        let shared = Shared {
-            service: Box::new(service),
-            workers: Workers::new(config.threads, config.waiting),
-            body_timeout: config.body_timeout,
-        };
-        let core = ServerCore::new(hello, config, shared);
-        RpcServer { core }
+        RpcServer::with_spawn(hello, config, service, as_task, as_task)
+    }
+
+    /// Like [`RpcServer::with_service`], but the caller decides where drivers and handlers run.
+    pub(in crate::msg) fn with_spawn(
+        hello: Hello,
+        config: ServerConfig,
+        service: impl Service,
+        spawn_driver: Spawn,
+        spawn_worker: Spawn,
+    ) -> Self {
+        hello.assert_valid();
+        RpcServer {
+            hello,
+            handlers: Arc::new(Handlers {
+                service: Box::new(service),
+                body_timeout: config.body_timeout,
+            }),
+            workers: Workers::new(config.threads, config.waiting, spawn_worker),
+            spawn_driver,
+            config,
+            connections: Mutex::default(),
+            counter: Arc::default(),
+            backlog: Backlog::default(),
+            cache: None,
+            reserved: 0,
+        }
     }
 
     /// Executes each call with an idempotency key at most once, for pools that use
@@ -108,12 +135,12 @@ impl RpcServer {
     /// ```
     #[must_use]
     pub fn with_at_most_once(mut self, config: AtMostOnceConfig) -> Self {
-        self.core.cache = Some(ReplyCache::new(config));
+        self.cache = Some(ReplyCache::new(config));
         self
     }
 
     pub(crate) fn reserve_for_nodes(&mut self, connections: usize) {
-        self.core.reserved = connections;
+        self.reserved = connections;
     }
 
     /// Accepts and serves connections until the listener fails.
@@ -145,7 +172,7 @@ impl RpcServer {
     /// If called outside a tokio runtime, or in one without timers enabled.
     pub fn serve_stream(&self, stream: Stream) -> io::Result<()> {
         let transport = stream.blocking().try_clone()?;
-        self.start(stream, Some(transport), &self.core.hello)
+        self.start(stream, Some(transport), &self.hello)
     }
 
     /// Like [`RpcServer::serve_stream`], for any stream, such as TLS.
@@ -159,7 +186,7 @@ impl RpcServer {
         &self,
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> io::Result<()> {
-        self.start(io, None, &self.core.hello)
+        self.start(io, None, &self.hello)
     }
 
     /// Like [`RpcServer::serve_io`], for a peer that has authenticated with the name `node`. A
@@ -182,11 +209,15 @@ impl RpcServer {
         }
         let hello = Hello {
             expect_node: node,
-            ..self.core.hello.clone()
+            ..self.hello.clone()
         };
         self.start(io, None, &hello)
     }
 
+    /// Admits a connection and spawns its driver.
+    ///
+    /// # Errors
+    /// If the connection limit is reached, or the system's random generator fails.
     fn start(
         &self,
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -194,219 +225,111 @@ impl RpcServer {
         hello: &Hello,
     ) -> io::Result<()> {
         let key = transport.as_ref().and_then(aqueduct_net::Stream::peer_key);
-        self.core.admit(hello, key, |new_session, handler| {
-            let link = Link::new(transport, new_session, Some(handler));
-            Ok(driver::spawn(link, io, self.core.config.body_timeout))
+        let mut connections = self.lock();
+        let existing = Arc::strong_count(&self.counter) - 1;
+        if existing >= self.config.connections + self.reserved {
+            return Err(io::Error::other("too many connections"));
+        }
+        if connections.all.len() > existing + existing / 4 {
+            connections
+                .all
+                .retain(|connection| connection.strong_count() > 0);
+        }
+        connections.count += 1;
+        let node = hello.expect_node.clone();
+        let register = |cache: &ReplyCache| cache.register(Owner { key, node });
+        let registration = self.cache.as_ref().map(register).transpose()?;
+        let offer = registration.as_deref().map(Registration::id);
+        let refusal = connections.refusal.as_deref();
+        let new_session = |now: Time| {
+            let mut session = self.config.session(now, hello, refusal);
+            session.offer = offer;
+            session.is_reserved = existing >= self.config.connections;
+            session
+        };
+        let handler = self.handler(connections.count, registration);
+        let connection = Connection::new(transport, new_session, Some(handler));
+        let connection = driver::start(connection, io, self.config.body_timeout, self.spawn_driver);
+        connections.all.push(Arc::downgrade(&connection));
+        Ok(())
+    }
+
+    /// Returns a handler that submits one connection's messages to the workers.
+    fn handler(&self, number: u64, registration: Option<Arc<Registration>>) -> Handler {
+        // Only the server and its jobs own the service, so that no driver task runs its destructor.
+        let (handlers, workers) = (Arc::downgrade(&self.handlers), self.workers.clone());
+        let (backlog, counter) = (self.backlog.clone(), self.counter.clone());
+        Box::new(move |connection: &Arc<Connection>, incoming| {
+            let _owned_by_the_connection = &counter;
+            let Some(handlers) = handlers.upgrade() else {
+                return;
+            };
+            let job = Job {
+                handlers,
+                registration: registration.clone(),
+                connection: connection.clone(),
+                queued: backlog.enter(),
+                incoming,
+            };
+            if let Some(rejected) = workers.run(number, job) {
+                rejected.refuse();
+            }
         })
     }
 
     /// Starts a graceful shutdown. Running calls finish, and new calls and connections are refused
     /// with `why` as the reason.
     pub fn go_away(&self, why: &str) {
-        self.core.go_away(why);
+        self.lock().refusal = Some(why.to_owned());
+        for connection in self.existing() {
+            connection.with(|core, _| core.session.go_away(why));
+        }
     }
 
-    /// Waits until all accepted calls have been answered. Use it after [`RpcServer::go_away`], from
-    /// one task at a time.
+    /// Waits until all accepted calls have been answered. Use it after [`RpcServer::go_away`].
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn idle(&self) {
-        for link in self.core.links() {
-            link.idle().await;
+        for connection in self.existing() {
+            connection.idle().await;
         }
     }
 
     /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
-        self.core.open_connections()
+        let is_open = |connection: &&Arc<Connection>| connection.lock().core.session.is_open();
+        self.existing().iter().filter(is_open).count()
+    }
+
+    /// Returns the connections that still exist.
+    fn existing(&self) -> Vec<Arc<Connection>> {
+        self.lock().all.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Connections> {
+        self.connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for RpcServer {
+    /// Closes all connections and cancels all handlers, including those that survive a disconnect.
     fn drop(&mut self) {
-        self.core.close_all();
-        self.core.executor.workers.stop();
+        for connection in self.existing() {
+            let detached = connection.with(|core, _| core.take_detached());
+            connection.close("the server has ended");
+            detached.iter().for_each(CancellationToken::cancel);
+        }
+        self.workers.stop();
     }
 }
 
 impl fmt::Debug for RpcServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RpcServer")
-            .field("hello", &self.core.hello)
+            .field("hello", &self.hello)
             .finish_non_exhaustive()
     }
-}
-
-impl Executor for Shared {
-    type Link = Link;
-
-    fn submit(&self, connection: u64, job: Job<Self>) -> Option<Job<Self>> {
-        self.workers.run(connection, job)
-    }
-}
-
-impl workers::Job for Job<Shared> {
-    async fn run(self) {
-        let backlog = self.queued.leave();
-        match self.incoming {
-            Incoming::Call(request, cancelled) => {
-                let registration = self.registration.as_deref();
-                self.executor
-                    .handle_call(&self.link, registration, request, cancelled, backlog)
-                    .await;
-            }
-            Incoming::Oneway(method, ext, body) => {
-                let cx = context(
-                    &self.link,
-                    (method, ext),
-                    None,
-                    CancellationToken::default(),
-                );
-                self.executor.service.notify(cx, body).await;
-            }
-        }
-    }
-}
-
-fn context(
-    link: &Link,
-    (method, ext): (u16, Ext),
-    deadline: Option<Time>,
-    cancelled: CancellationToken,
-) -> CallCx {
-    CallCx {
-        method,
-        ext,
-        peer: link.lock().core.peer.clone().unwrap_or_default(),
-        peer_key: link.peer_key.clone(),
-        deadline,
-        clock: link.clock(),
-        cancelled,
-        is_detached: false,
-    }
-}
-
-impl Shared {
-    /// Runs the handler of a call and sends its response.
-    async fn handle_call(
-        &self,
-        link: &Arc<Link>,
-        registration: Option<&Registration>,
-        request: Request,
-        cancelled: CancellationToken,
-        backlog: Backlog,
-    ) {
-        let id = request.id;
-        let is_cancelled = cancelled.is_cancelled();
-        let running = match RunningCall::start(link, registration, &request, is_cancelled, backlog)
-        {
-            Start::Run(running) => running,
-            Start::Replay(result) => {
-                return self
-                    .reply(link, id, result.map(Reply::Whole), cancelled)
-                    .await;
-            }
-            Start::Skip => return,
-        };
-        let body = if request.more {
-            BodyReader::streamed(link.clone(), id, false).with_timeout(self.body_timeout)
-        } else {
-            BodyReader::whole(request.body)
-        };
-        let method = (request.method, request.ext);
-        let mut cx = context(link, method, running.deadline, cancelled.clone());
-        cx.is_detached = running.is_detached;
-        // Turn a panic into an error response, so that the caller does not wait forever.
-        let panicked = |()| Err(handler_panicked());
-        let begun = catch_unwind(AssertUnwindSafe(|| self.service.call(cx, body)));
-        let reply = match begun {
-            Ok(call) => AssertUnwindSafe(call)
-                .catch_unwind()
-                .await
-                .map_err(drop)
-                .unwrap_or_else(panicked),
-            Err(_) => panicked(()),
-        };
-        let result = match &reply {
-            Ok(Reply::Whole(body)) => Some(Ok(body)),
-            Ok(Reply::Stream(_)) => None,
-            Err(status) => Some(Err(status)),
-        };
-        running.finish(link, result);
-        self.reply(link, id, reply, cancelled).await;
-    }
-
-    async fn reply(
-        &self,
-        link: &Arc<Link>,
-        id: u64,
-        reply: Result<Reply, Status>,
-        cancelled: CancellationToken,
-    ) {
-        match reply {
-            Ok(Reply::Whole(body)) => {
-                if let Err(body) = link.with(|core, _| core.respond(id, body)) {
-                    send(self.writer(link, id), body).await;
-                }
-            }
-            Ok(Reply::Stream(body)) => {
-                // Stop streaming if the call is cancelled, so that a body that never yields data
-                // cannot hold the handler slot forever.
-                let sent = pin!(copy(self.writer(link, id), body));
-                race(sent, pin!(cancelled.cancelled())).await;
-            }
-            Err(status) => link.with(|core, _| core.refuse(id, &status)),
-        }
-    }
-
-    /// Starts a streamed response and returns its writer, or `None` if the call has been cancelled.
-    fn writer(&self, link: &Arc<Link>, id: u64) -> Option<BodyWriter> {
-        let is_wanted = link.with(|core, _| core.begin_response(id));
-        let writer = || BodyWriter::new(link.clone(), id, true).with_timeout(self.body_timeout);
-        is_wanted.then(writer)
-    }
-}
-
-/// Polls both futures until either completes.
-async fn race(
-    mut one: Pin<&mut impl Future<Output = ()>>,
-    mut other: Pin<&mut impl Future<Output = ()>>,
-) {
-    poll_fn(|cx| match one.as_mut().poll(cx) {
-        Poll::Pending => other.as_mut().poll(cx),
-        ready => ready,
-    })
-    .await;
-}
-
-/// Streams a response from memory. If that fails, dropping the writer aborts the call.
-async fn send(writer: Option<BodyWriter>, body: Bytes) {
-    let Some(mut writer) = writer else { return };
-    if writer.send(body).await.is_ok() {
-        writer.finish();
-    }
-}
-
-/// Streams a response from a reader. If that fails, dropping the writer aborts the call.
-async fn copy(writer: Option<BodyWriter>, mut body: Pin<Box<dyn AsyncRead + Send>>) {
-    let Some(mut writer) = writer else { return };
-    while let Ok(chunk) = read_chunk(&mut body).await {
-        if chunk.is_empty() {
-            return writer.finish();
-        }
-        if writer.send(chunk).await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Reads the next chunk, which is empty at the end of the body.
-async fn read_chunk(body: &mut Pin<Box<dyn AsyncRead + Send>>) -> io::Result<Bytes> {
-    let mut chunk = vec![0; CHUNK_BYTES];
-    let mut buffer = ReadBuf::new(&mut chunk);
-    poll_fn(|cx| body.as_mut().poll_read(cx, &mut buffer)).await?;
-    let len = buffer.filled().len();
-    chunk.truncate(len);
-    Ok(chunk.into())
 }

@@ -115,7 +115,7 @@ impl TestServer {
 }
 
 /// Accepts connections on a new thread for as long as `server` lives. Returns the bound address.
-pub(super) fn serve(addr: SocketAddr, server: &Arc<RpcServer>) -> SocketAddr {
+pub(crate) fn serve(addr: SocketAddr, server: &Arc<RpcServer>) -> SocketAddr {
     let listener = Listener::bind(addr).expect("a free port");
     let addr = listener.local_addr().expect("bound");
     let theirs = Arc::downgrade(server);
@@ -132,7 +132,7 @@ pub(super) fn serve(addr: SocketAddr, server: &Arc<RpcServer>) -> SocketAddr {
 }
 
 /// Connects an RPC client over a new stream.
-pub(super) fn connect(addr: SocketAddr, hello: Hello) -> Result<RpcClient, RpcError> {
+pub(crate) fn connect(addr: SocketAddr, hello: Hello) -> Result<RpcClient, RpcError> {
     let stream = Stream::connect(addr).expect("a listener");
     RpcClient::over(stream, hello, ClientConfig::default())
 }

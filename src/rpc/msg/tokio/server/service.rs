@@ -5,19 +5,16 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use aqueduct_proto::crypto::PeerKey;
-use aqueduct_proto::time::Time;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::io::AsyncRead;
-use tokio::time::timeout_at;
-use tokio_util::sync::CancellationToken;
 
 use crate::msg::error::Status;
 use crate::msg::error::body_refused;
 use crate::msg::ext::Ext;
 use crate::msg::hello::Hello;
 use crate::msg::tokio::body::BodyReader;
-use crate::task_clock::TaskClock;
+use crate::msg::tokio::cancellation::Cancellation;
 
 /// The context of a call, passed to its handler.
 #[derive(Clone, Debug)]
@@ -30,12 +27,7 @@ pub struct CallCx {
     pub peer: Hello,
     /// The key that the caller has authenticated with, in secure mode.
     pub peer_key: Option<PeerKey>,
-    pub(super) clock: TaskClock,
-    pub(super) deadline: Option<Time>,
-    pub(super) cancelled: CancellationToken,
-    /// Whether the call keeps running if its connection is lost. The connection then cannot cancel
-    /// it at the deadline, so the context checks the deadline itself.
-    pub(super) is_detached: bool,
+    pub(in crate::msg) cancellation: Cancellation,
 }
 
 impl CallCx {
@@ -43,8 +35,7 @@ impl CallCx {
     /// [at-most-once](super::RpcServer::with_at_most_once) call with a deadline survives a
     /// disconnect.
     pub fn is_cancelled(&self) -> bool {
-        self.cancelled.is_cancelled()
-            || (self.is_detached && self.time_left() == Some(Duration::ZERO))
+        self.cancellation.is_cancelled()
     }
 
     /// Waits until the call is cancelled. Never completes for a one-way message.
@@ -52,16 +43,12 @@ impl CallCx {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn cancelled(&self) {
-        let signal = self.cancelled.cancelled();
-        match self.deadline.filter(|_| self.is_detached) {
-            Some(at) => drop(timeout_at(self.clock.instant(at), signal).await),
-            None => signal.await,
-        }
+        self.cancellation.cancelled().await;
     }
 
     /// Returns the time until the caller's deadline, if it has one.
     pub fn time_left(&self) -> Option<Duration> {
-        self.deadline.map(|at| at - self.clock.now())
+        self.cancellation.time_left()
     }
 }
 

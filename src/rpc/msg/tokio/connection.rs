@@ -10,38 +10,49 @@ use std::task::{Context, Poll, Waker};
 use aqueduct_net::Stream;
 use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
+use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
 use crate::detect::Evidence;
-use crate::msg::calls::{Calls, Signal};
-use crate::msg::error::RpcError;
+use crate::msg::calls::{Action, Calls};
+use crate::msg::error::{RpcError, unknown_method};
+use crate::msg::ext::Ext;
 use crate::msg::health::Health;
-use crate::msg::link_core::{Handler, LinkCore};
-use crate::msg::session::Session;
+use crate::msg::session::{Request, Session};
 use crate::msg::user_timeout::shorten_timeouts;
 use crate::task_clock::TaskClock;
 
-/// The state of the connection and its calls, using tokio's `CancellationToken` to cancel calls.
-pub(super) type Core = Calls<CancellationToken>;
+/// A message from the peer that needs a handler.
+pub(super) enum Incoming {
+    /// A call, with the signal that is raised when its caller stops waiting for the response.
+    Call(Request, CancellationToken),
+    Oneway(u16, Ext, Bytes),
+}
+
+/// Receives a connection's incoming messages, inside the runtime.
+pub(super) type Handler = Box<dyn Fn(&Arc<Connection>, Incoming) + Send + Sync>;
 
 /// One connection's RPC session, and the wakers of the tasks that wait on it. The underlying stream
 /// is owned by the driver task, which does the I/O.
-pub(super) struct Link {
+pub(super) struct Connection {
     state: Mutex<State>,
     pub(super) peer_key: Option<PeerKey>,
     clock: TaskClock,
-    handler: Option<Handler<Link>>,
+    /// A client has none.
+    handler: Option<Handler>,
 }
 
-/// The state behind the link's mutex.
+/// The state behind the connection's mutex.
 pub(super) struct State {
-    pub(super) core: Core,
+    pub(super) core: Calls,
     /// The waker of the driver task, while it is waiting.
     driver: Option<Waker>,
     waiters: Waiters,
     /// A second handle to the underlying stream, used to query and abort it. It is `None` if the
     /// transport is not an aqueduct `Stream`, and after the driver task has ended.
     transport: Option<Stream>,
+    /// What the stream knew about the peer when the driver task ended, and the time of that.
+    last_evidence: Option<(Evidence, Time)>,
 }
 
 /// A lock guard for the connection's state. Wakers that are replaced while the lock is held are
@@ -72,12 +83,13 @@ struct Waiters {
     readers: BTreeMap<u64, Waker>,
     writers: BTreeMap<u64, Waker>,
     handshake: Option<Waker>,
-    idle: Option<Waker>,
+    /// Raised once no incoming call is left to answer. Any number of tasks can wait for it.
+    idle: Option<CancellationToken>,
 }
 
 impl Waiters {
     /// Removes and returns the wakers of the tasks that can make progress.
-    fn due(&mut self, core: &Core) -> Vec<Waker> {
+    fn due(&mut self, core: &Calls) -> Vec<Waker> {
         let mut due = Vec::new();
         let is_readable = |id: &u64| core.recv_buffers.get(id).is_none_or(|it| it.is_readable());
         let is_writable = |id: &u64| core.session.body_capacity(*id) != Some(0);
@@ -85,9 +97,6 @@ impl Waiters {
         take(&mut self.writers, is_writable, &mut due);
         if core.peer.is_some() || core.closed.is_some() {
             due.extend(self.handshake.take());
-        }
-        if !core.session.is_serving() {
-            due.extend(self.idle.take());
         }
         due
     }
@@ -103,24 +112,25 @@ fn take(waiters: &mut BTreeMap<u64, Waker>, is_due: impl Fn(&u64) -> bool, due: 
     });
 }
 
-impl Link {
+impl Connection {
     /// Creates the shared state of a connection. Nothing is sent until the driver task runs.
     pub(super) fn new(
         transport: Option<Stream>,
         begin: impl FnOnce(Time) -> Session,
-        handler: Option<Handler<Link>>,
+        handler: Option<Handler>,
     ) -> Self {
         transport.iter().for_each(shorten_timeouts);
         let clock = TaskClock::start();
         let peer_key = transport.as_ref().and_then(Stream::peer_key);
         let offset = transport.as_ref().map_or(0, |it| it.info().bytes_written);
         let state = State {
-            core: Core::new(begin(clock.now()).with_offset(offset)),
+            core: Calls::new(begin(clock.now()).with_offset(offset)),
             driver: None,
             waiters: Waiters::default(),
             transport,
+            last_evidence: None,
         };
-        Link {
+        Connection {
             state: Mutex::new(state),
             peer_key,
             clock,
@@ -139,6 +149,25 @@ impl Link {
         self.clock
     }
 
+    /// Returns the time on the clock of the session's deadlines.
+    pub(super) fn now(&self) -> Time {
+        self.clock.now()
+    }
+
+    /// Runs `change` under the lock, then wakes the tasks that it affects and dispatches its
+    /// events.
+    pub(super) fn with<T>(self: &Arc<Self>, change: impl FnOnce(&mut Calls, Time) -> T) -> T {
+        let mut state = self.lock();
+        let result = change(&mut state.core, self.now());
+        self.unlock_and_dispatch(state);
+        result
+    }
+
+    /// Ends the session and fails its open calls.
+    pub(super) fn close(self: &Arc<Self>, why: &str) {
+        self.with(|core, _| core.session.handle_lost(why));
+    }
+
     /// Handles the session's timeouts. `at` is the session's deadline, which has just expired.
     pub(super) fn on_deadline(self: &Arc<Self>, at: Time) {
         let mut state = self.lock();
@@ -153,9 +182,11 @@ impl Link {
     /// Takes the session's events, releases the lock, wakes waiting tasks and dispatches the
     /// events.
     pub(super) fn unlock_and_dispatch(self: &Arc<Self>, mut state: Guard<'_>) {
-        let actions = state.core.take_events();
+        let mut actions = state.core.take_events();
         let State { core, waiters, .. } = &mut *state;
         let mut due = waiters.due(core);
+        let idle = waiters.idle.take_if(|_| !core.session.is_serving());
+        actions.extend(idle.map(Action::Raise));
         if core.session.has_output() || core.session.is_closed() {
             due.extend(state.driver.take());
         }
@@ -166,9 +197,29 @@ impl Link {
         }
     }
 
+    /// Performs an action. The lock must not be held.
+    fn dispatch(self: &Arc<Self>, action: Action) {
+        match (action, &self.handler) {
+            (Action::Done(done, result), _) => done(result),
+            (Action::Pong(on_pong, rtt), _) => on_pong(rtt),
+            (Action::Request(request, cancelled), Some(handler)) => {
+                handler(self, Incoming::Call(request, cancelled));
+            }
+            (Action::Oneway(method, ext, body), Some(handler)) => {
+                handler(self, Incoming::Oneway(method, ext, body));
+            }
+            (Action::Request(request, _), None) => {
+                let status = unknown_method(request.method);
+                self.with(|core, _| core.refuse_unread(request.id, &status));
+            }
+            (Action::Oneway(..), None) => {}
+            (Action::Raise(signal), _) => signal.cancel(),
+        }
+    }
+
     /// Resets the stream and discards its unsent data, because the peer has stopped reading.
     pub(super) fn abort(&self) {
-        // Aborting the stream wakes tasks, so release the link's lock first.
+        // Aborting the stream wakes tasks, so release the connection's lock first.
         let transport = self.lock().transport.as_ref().map(Stream::try_clone);
         if let Some(Ok(stream)) = transport {
             stream.abort(0);
@@ -187,7 +238,10 @@ impl Link {
     pub(super) fn on_driver_dropped(self: &Arc<Self>) {
         // Drop the stream handle before closing the session. Closing wakes the waiting tasks, which
         // may check the connection's state at once. They must find the handle already gone.
-        let transport = self.lock().transport.take();
+        let mut state = self.lock();
+        let transport = state.transport.take();
+        state.last_evidence = transport.as_ref().map(|it| (evidence_of(it), self.now()));
+        drop(state);
         drop(transport);
         self.close("the connection's task has ended");
     }
@@ -208,46 +262,40 @@ impl Link {
 
     /// Waits until this side has sent its responses to all of the peer's requests.
     pub(super) async fn idle(&self) {
-        poll_fn(|cx| {
+        let signal = {
             let mut state = self.lock();
             if !state.core.session.is_serving() {
-                return Poll::Ready(());
+                return;
             }
-            let replaced = state.waiters.idle.replace(cx.waker().clone());
-            state.replaced.extend(replaced);
-            Poll::Pending
-        })
-        .await;
+            state.waiters.idle.get_or_insert_default().clone()
+        };
+        signal.cancelled().await;
     }
 
     pub(super) fn health(&self) -> Health {
         let state = self.lock();
-        let evidence = |stream: &Stream| Evidence::of(&stream.info(), stream.failure());
-        state.core.health(state.transport.as_ref().map(evidence))
+        state.core.health(state.transport.as_ref().map(evidence_of))
+    }
+
+    /// Returns what the transport knows about the peer. After the connection has ended, only the
+    /// peer's silence still grows.
+    pub(super) fn evidence(&self) -> Evidence {
+        let state = self.lock();
+        if let Some(stream) = &state.transport {
+            return evidence_of(stream);
+        }
+        let Some((mut evidence, ended_at)) = state.last_evidence.clone() else {
+            return Evidence::default();
+        };
+        if let Some(silence) = &mut evidence.since_heard {
+            *silence += self.now() - ended_at;
+        }
+        evidence
     }
 }
 
-impl LinkCore for Link {
-    type Signal = CancellationToken;
-
-    fn with<T>(self: &Arc<Self>, change: impl FnOnce(&mut Core, Time) -> T) -> T {
-        let mut state = self.lock();
-        let result = change(&mut state.core, self.clock.now());
-        self.unlock_and_dispatch(state);
-        result
-    }
-
-    fn inspect<T>(&self, read: impl FnOnce(&Core) -> T) -> T {
-        read(&self.lock().core)
-    }
-
-    fn now(&self) -> Time {
-        self.clock.now()
-    }
-
-    fn handler(&self) -> Option<&Handler<Self>> {
-        self.handler.as_ref()
-    }
+fn evidence_of(stream: &Stream) -> Evidence {
+    Evidence::of(&stream.info(), stream.failure())
 }
 
 impl Guard<'_> {
@@ -274,17 +322,24 @@ impl Guard<'_> {
     }
 }
 
-impl std::fmt::Debug for Link {
+impl std::fmt::Debug for Connection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let state = self.lock();
-        f.debug_struct("Link")
+        f.debug_struct("Connection")
             .field("stream", &state.transport)
             .finish_non_exhaustive()
     }
 }
 
-impl Signal for CancellationToken {
-    fn raise(&self) {
-        self.cancel();
+/// Closes the connection when dropped. The client's clones and the bodies of its calls share it.
+///
+/// Open calls then fail, but queued one-way messages are still sent.
+#[derive(Debug)]
+pub(super) struct CloseOnDrop(pub(super) Arc<Connection>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        let why = "this side has closed the connection";
+        self.0.with(|core, _| core.session.finish(why));
     }
 }

@@ -1,0 +1,161 @@
+//! The blocking RPC server, which runs handlers on a thread pool.
+
+use std::fmt;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aqueduct_net::{Listener, Stream};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::eager_task;
+use super::runtime::{LazyRuntime, Purpose, park_until_ready};
+use super::service::{CallCx, FnService, OnWorkerThread, Service};
+use crate::msg::error::Status;
+use crate::msg::hello::Hello;
+use crate::msg::reply_cache::AtMostOnceConfig;
+use crate::msg::server_config::ServerConfig;
+use crate::msg::tokio as asynchronous;
+
+/// A blocking RPC server. Dropping it closes its connections.
+pub struct RpcServer {
+    inner: asynchronous::RpcServer,
+    runtime: Arc<LazyRuntime>,
+}
+
+impl RpcServer {
+    /// Creates a server from a function of the call context and the complete body.
+    ///
+    /// # Panics
+    /// As [`RpcServer::with_service`].
+    pub fn new(
+        hello: Hello,
+        config: ServerConfig,
+        function: impl Fn(&CallCx, Bytes) -> Result<Bytes, Status> + Send + Sync + 'static,
+    ) -> Self {
+        let request_max = config.request_max;
+        RpcServer::with_service(
+            hello,
+            config,
+            FnService {
+                function,
+                request_max,
+            },
+        )
+    }
+
+    /// Creates a server from a service, which may stream request and response bodies.
+    ///
+    /// # Panics
+    /// If `hello` is invalid. See [`Hello::is_valid`].
+    pub fn with_service(hello: Hello, config: ServerConfig, service: impl Service) -> Self {
+        let handlers = config.threads.max(1);
+        let runtime = Arc::new(LazyRuntime::new(Purpose::Server { handlers }));
+        let service = OnWorkerThread {
+            service,
+            runtime: runtime.clone(),
+        };
+        let inner = asynchronous::RpcServer::with_spawn(
+            hello,
+            config,
+            service,
+            eager_task::spawn,
+            spawn_on_thread,
+        );
+        RpcServer { inner, runtime }
+    }
+
+    /// Executes each call with an idempotency key at most once, for pools that use
+    /// [`Pool::with_at_most_once`](super::Pool::with_at_most_once). Call it before serving.
+    ///
+    /// A retry gets the stored response or error of the first execution. The retry fails with
+    /// [`code::SESSION_EXPIRED`](crate::msg::code::SESSION_EXPIRED) if the response was evicted or
+    /// streamed, or the server has restarted. A call gets the same error if this server did not
+    /// issue its key, as with a key from a [`Sequencer`](crate::msg::Sequencer). Calls without a
+    /// key are unaffected.
+    ///
+    /// If a call has a key and a deadline, a broken connection does not cancel its handler. A
+    /// handler that returns [`Status::refused`] declares that it had no effect, and may run again.
+    ///
+    /// ```
+    /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_rpc::*}; }
+    /// use aqueduct::msg::{AtMostOnceConfig, CallCx, CallOptions, Class, Hello};
+    /// use aqueduct::msg::{Pool, PoolConfig, RpcServer, ServerConfig};
+    /// use aqueduct::{Config, Listener};
+    ///
+    /// let deposit = |_: &CallCx, amount| Ok(amount);
+    /// let server = RpcServer::new(Hello::default(), ServerConfig::default(), deposit)
+    ///     .with_at_most_once(AtMostOnceConfig::default());
+    /// let listener = Listener::bind("127.0.0.1:0")?;
+    /// let address = listener.local_addr()?;
+    /// std::thread::spawn(move || server.serve(&listener));
+    ///
+    /// let pool = Pool::to(address, Config::default(), Hello::default(), PoolConfig::default())
+    ///     .with_at_most_once();
+    /// assert_eq!(pool.call(Class::NORMAL, 1, "100".into(), &CallOptions::default())?, "100");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn with_at_most_once(mut self, config: AtMostOnceConfig) -> Self {
+        self.inner = self.inner.with_at_most_once(config);
+        self
+    }
+
+    /// Accepts and serves connections until the listener fails.
+    ///
+    /// # Errors
+    /// The error of `accept`.
+    pub fn serve(&self, listener: &Listener) -> io::Result<()> {
+        loop {
+            let (stream, _) = listener.accept()?;
+            // Keep accepting after the connection limit is reached or a thread fails to start.
+            if let Err(error) = self.serve_stream(stream) {
+                tracing::warn!(%error, "rejected an RPC connection");
+            }
+        }
+    }
+
+    /// Starts serving an accepted stream, and returns immediately.
+    ///
+    /// # Errors
+    /// If the [`ServerConfig::connections`] limit is reached or a thread cannot be spawned. The
+    /// stream is then closed.
+    pub fn serve_stream(&self, stream: Stream) -> io::Result<()> {
+        let stream = aqueduct_net::tokio::Stream::from_std(stream)?;
+        let runtime = self.runtime.get_or_start()?;
+        runtime.enter(|| self.inner.serve_stream(stream))
+    }
+
+    /// Starts a graceful shutdown. Running calls finish, and new calls and connections are refused
+    /// with `why` as the reason.
+    pub fn go_away(&self, why: &str) {
+        self.inner.go_away(why);
+    }
+
+    /// Waits until all accepted calls have been answered. Returns false on timeout. Use it after
+    /// [`RpcServer::go_away`].
+    pub fn wait_idle(&self, timeout: Duration) -> bool {
+        let idle = async { tokio::time::timeout(timeout, self.inner.idle()).await };
+        // A server whose runtime has not started has never had a connection.
+        self.runtime
+            .get()
+            .is_none_or(|runtime| runtime.block_on(idle).is_ok())
+    }
+
+    /// Returns the number of open connections.
+    pub fn connections(&self) -> usize {
+        self.inner.connections()
+    }
+}
+
+/// Gives a worker a thread of the current runtime, on which its handlers may block.
+fn spawn_on_thread(worker: BoxFuture<'static, ()>) {
+    tokio::task::spawn_blocking(|| park_until_ready(worker));
+}
+
+impl fmt::Debug for RpcServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
+    }
+}

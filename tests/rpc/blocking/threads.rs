@@ -1,0 +1,232 @@
+//! Tests of the threads behind the blocking RPC API, and of its use inside a tokio runtime.
+
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use aqueduct::msg::{
+    BodyReader, CallCx, CallOptions, Class, ClientConfig, Hello, Pool, PoolConfig, Reply,
+    RpcClient, RpcServer, ServerConfig, Service, Status,
+};
+use aqueduct::{Config, Endpoint};
+use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, with_watchdog};
+use bytes::Bytes;
+use tokio::runtime::{Builder, Handle};
+
+use super::calls::service::{connect, serve};
+
+const LOOPBACK: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const MIRROR: u16 = 1;
+const HOLD: u16 = 2;
+const LONG: Duration = Duration::from_secs(30);
+
+/// Returns each request. It reports notifications and `HOLD` calls, and blocks in the latter.
+struct Mirror {
+    seen: mpsc::Sender<Bytes>,
+    released: Mutex<mpsc::Receiver<()>>,
+}
+
+impl Service for Mirror {
+    fn call(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
+        if cx.method == HOLD {
+            self.seen.send("held".into()).unwrap();
+            self.released.lock().unwrap().recv().unwrap();
+        }
+        Ok(Reply::Stream(Box::new(body)))
+    }
+
+    fn notify(&self, _: &CallCx, body: Bytes) {
+        self.seen.send(body).unwrap();
+    }
+}
+
+struct Host {
+    server: Arc<RpcServer>,
+    address: SocketAddr,
+    seen: mpsc::Receiver<Bytes>,
+    release: mpsc::Sender<()>,
+}
+
+impl Host {
+    fn start() -> Self {
+        let ((report, seen), (release, released)) = (mpsc::channel(), mpsc::channel());
+        let service = Mirror {
+            seen: report,
+            released: Mutex::new(released),
+        };
+        let server = RpcServer::with_service(Hello::default(), ServerConfig::default(), service);
+        let server = Arc::new(server);
+        Host {
+            address: serve(LOOPBACK, &server),
+            server,
+            seen,
+            release,
+        }
+    }
+
+    fn client(&self) -> RpcClient {
+        connect(self.address, Hello::default()).unwrap()
+    }
+
+    fn pool(&self) -> Pool {
+        let (hello, config) = (Hello::default(), PoolConfig::default());
+        Pool::to(self.address, Config::new(), hello, config)
+    }
+}
+
+/// The test makes more calls than a task's budget in tokio allows, and drops every handle there.
+#[test]
+fn blocking_api_works_inside_a_runtime() {
+    for mut builder in [Builder::new_current_thread(), Builder::new_multi_thread()] {
+        let runtime = builder.enable_all().build().unwrap();
+        let task = async {
+            let (host, options) = (Host::start(), CallOptions::default());
+            let (client, pool) = (host.client(), host.pool());
+            for number in 0..200 {
+                let body = Bytes::from(number.to_string());
+                assert_eq!(client.call(MIRROR, body.clone()).unwrap(), body);
+                let pooled = pool.call(Class::NORMAL, MIRROR, body.clone(), &options);
+                assert_eq!(pooled.unwrap(), body);
+            }
+            let (mut request, mut response) = client.call_streaming(MIRROR, &options).unwrap();
+            request.write_all(&bytes(4, 200_000)).unwrap();
+            request.finish();
+            let mut returned = Vec::new();
+            assert_eq!(response.read_to_end(&mut returned).unwrap(), 200_000);
+            assert_bytes(4, &returned);
+            assert!(client.ping().unwrap() < LONG && host.server.wait_idle(LONG));
+            drop((response, pool));
+            eventually("the pool has closed", || host.server.connections() == 1);
+            drop(host);
+            eventually("the server has closed", || !client.is_open());
+        };
+        with_watchdog(move || runtime.block_on(runtime.spawn(task)).unwrap());
+    }
+}
+
+/// A library with a blocking facade uses the current runtime if it finds one, or else its own.
+#[test]
+fn handler_can_use_its_own_runtime_and_the_current_one() {
+    with_watchdog(|| {
+        let own = Builder::new_current_thread().enable_all().build().unwrap();
+        let handler = move |_: &CallCx, body: Bytes| {
+            let open = async || {
+                tokio::task::spawn_blocking(|| ()).await.unwrap();
+                tokio::net::UdpSocket::bind(LOOPBACK).await.unwrap();
+            };
+            own.block_on(open());
+            Handle::current().block_on(open());
+            Ok(body)
+        };
+        let config = ServerConfig {
+            threads: 1,
+            ..ServerConfig::default()
+        };
+        let server = Arc::new(RpcServer::new(Hello::default(), config, handler));
+        let client = connect(serve(LOOPBACK, &server), Hello::default()).unwrap();
+        assert_eq!(client.call(1, "x".into()).unwrap(), "x");
+    });
+}
+
+#[test]
+fn blocked_handler_or_callback_delays_no_other_call() {
+    with_watchdog(|| {
+        let (host, options) = (Host::start(), CallOptions::default());
+        let (blocked, bystander) = (host.client(), host.client());
+        let (report, results) = mpsc::channel();
+        let (release, released) = mpsc::channel::<()>();
+        let first = report.clone();
+        blocked.call_then(MIRROR, "first".into(), &options, move |result| {
+            first.send(result).unwrap();
+            let _ = released.recv();
+        });
+        assert_eq!(results.recv().unwrap().unwrap(), "first");
+        let second = move |result| report.send(result).unwrap();
+        blocked.call_then(HOLD, "second".into(), &options, second);
+        assert_eq!(host.seen.recv().unwrap(), "held");
+
+        assert_eq!(blocked.call(MIRROR, "x".into()).unwrap(), "x");
+        let (report, other) = mpsc::channel();
+        let done = move |result| report.send(result).unwrap();
+        bystander.call_then(MIRROR, "y".into(), &options, done);
+        assert_eq!(other.recv().unwrap().unwrap(), "y");
+
+        host.release.send(()).unwrap();
+        eventually("the response has arrived", || blocked.calls() == 0);
+        assert!(results.try_recv().is_err(), "callbacks run one at a time");
+        drop(release);
+        assert_eq!(results.recv().unwrap().unwrap(), "second");
+    });
+}
+
+/// The notifications exceed the stream's first window, so most are still queued at the drop.
+#[test]
+fn dropped_pool_still_sends_its_notifications() {
+    with_watchdog(|| {
+        let host = Host::start();
+        let pool = host.pool();
+        let client = pool.client(Class::NORMAL).unwrap();
+        for _ in 0..200 {
+            client.notify(1, bytes(6, 30_000).into()).unwrap();
+        }
+        drop((client, pool));
+        for _ in 0..200 {
+            assert!(host.seen.recv().unwrap() == bytes(6, 30_000));
+        }
+    });
+}
+
+#[test]
+fn several_threads_can_wait_for_an_idle_server() {
+    with_watchdog(|| {
+        let host = Host::start();
+        let (client, server) = (host.client(), &host.server);
+        client.call_then(HOLD, Bytes::new(), &CallOptions::default(), drop);
+        assert_eq!(host.seen.recv().unwrap(), "held");
+        thread::scope(|scope| {
+            for _ in 0..3 {
+                scope.spawn(|| assert!(server.wait_idle(Duration::MAX)));
+            }
+            assert!(!server.wait_idle(Duration::from_millis(50)));
+            host.release.send(()).unwrap();
+        });
+    });
+}
+
+#[test]
+fn evidence_still_ages_after_the_connection_has_ended() {
+    with_watchdog(|| {
+        let host = Host::start();
+        let client = host.client();
+        assert_eq!(client.call(MIRROR, "x".into()).unwrap(), "x");
+        drop(host);
+        eventually("it has ended", || client.health().evidence.is_none());
+        let ended = client.evidence();
+        assert!(ended.read > 0);
+        eventually("the silence grows", || {
+            client.evidence().since_heard > ended.since_heard
+        });
+    });
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_thousand_connections_need_no_threads_of_their_own() {
+    with_watchdog(|| {
+        let (host, endpoint) = (Host::start(), Endpoint::bind(LOOPBACK).unwrap());
+        let open = |_| {
+            let stream = endpoint.connect(host.address).unwrap();
+            RpcClient::over(stream, Hello::default(), ClientConfig::default()).unwrap()
+        };
+        let clients: Vec<_> = (0..1_000).map(open).collect();
+        for (number, client) in clients.iter().enumerate() {
+            let body = Bytes::from(number.to_string());
+            assert_eq!(client.call(MIRROR, body.clone()).unwrap(), body);
+        }
+        // This includes the threads of the other tests.
+        let threads = std::fs::read_dir("/proc/self/task").unwrap().count();
+        assert!(threads < clients.len(), "{threads} threads");
+    });
+}
