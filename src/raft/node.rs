@@ -5,15 +5,16 @@ mod directory;
 mod error;
 mod format;
 mod running;
+mod runtime;
 mod state;
 mod store;
 
 use std::any::Any;
 use std::fmt;
 use std::marker::PhantomData;
+use std::net::UdpSocket;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use aqueduct_net::tokio::Endpoint;
 use aqueduct_rpc::msg::{Codec, Postcard};
 
 pub use self::config::NodeConfig;
@@ -21,6 +22,7 @@ pub use self::error::{NodeError, RequestError};
 pub use self::format::recode_snapshot;
 pub use self::running::NodeStatus;
 use self::running::Running;
+use self::runtime::NodeRuntime;
 use self::state::{MachineType, State};
 use crate::local::{Leader, Members};
 use crate::log::{LogConfig, RedbLog};
@@ -30,6 +32,8 @@ use crate::machine::StateMachine;
 ///
 /// It keeps the log and snapshots in its directory. Clones share the node, and dropping the last one
 /// stops it. Every request ends within [`NodeConfig::timeout`], and none is retried or forwarded.
+///
+/// The node has its own threads. Only [`StateMachine::query`] runs on its caller's thread.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_raft as raft; }
@@ -74,7 +78,8 @@ impl<S: StateMachine> RaftNode<S> {
     /// # Cancel safety
     /// Cancelling leaves nothing running once the directory has been read.
     pub async fn start(config: NodeConfig) -> Result<Self, NodeError> {
-        Running::start(config, MachineType::of::<S>(), None)
+        let runtime = NodeRuntime::start(|| ()).map_err(NodeError::failed)?;
+        Running::start(runtime, config, MachineType::of::<S>(), None)
             .await
             .map(RaftNode::new)
     }
@@ -258,14 +263,15 @@ impl<S: StateMachine> fmt::Debug for RaftNode<S> {
     }
 }
 
-/// Starts a node on this endpoint and with its log on this disk, for tests.
+/// Starts a node on this socket and with its log on this disk, for tests.
 ///
 /// # Cancel safety
 /// As [`RaftNode::start`].
 pub async fn start_on<S: StateMachine>(
-    endpoint: Endpoint,
+    socket: UdpSocket,
     disk: impl redb::StorageBackend,
     config: NodeConfig,
+    on_thread_start: impl Fn() + Send + Sync + 'static,
 ) -> Result<RaftNode<S>, NodeError> {
     let log = RedbLog::open_backend(
         disk,
@@ -273,8 +279,9 @@ pub async fn start_on<S: StateMachine>(
         &config.identity(S::NAME)?,
         &LogConfig::default(),
     );
-    let parts = Some((endpoint, log.map_err(NodeError::failed)?));
-    Running::start(config, MachineType::of::<S>(), parts)
+    let parts = Some((socket, log.map_err(NodeError::failed)?));
+    let runtime = NodeRuntime::start(on_thread_start).map_err(NodeError::failed)?;
+    Running::start(runtime, config, MachineType::of::<S>(), parts)
         .await
         .map(RaftNode::new)
 }

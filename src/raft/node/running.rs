@@ -5,7 +5,7 @@
 mod requests;
 
 use std::io;
-use std::pin::Pin;
+use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ pub use self::requests::NodeStatus;
 use super::config::NodeConfig;
 use super::directory;
 use super::error::NodeError;
+use super::runtime::{Boxed, NodeRuntime};
 use super::state::MachineType;
 use super::store::{Store, Types};
 use crate::durable::retry_while_busy;
@@ -34,8 +35,6 @@ const LINGER: Duration = Duration::from_millis(100);
 /// How long a shutdown waits for the disk, and for a snapshot that is being written.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
 /// A node whose commands and responses are encoded. Dropping it stops Raft.
 pub(super) struct Running {
     config: NodeConfig,
@@ -47,28 +46,33 @@ pub(super) struct Running {
     window: Arc<Semaphore>,
     _server: RaftServer,
     _tasks: JoinSet<()>,
+    runtime: Arc<NodeRuntime>,
 }
 
 impl Running {
-    /// Starts a node. Tests supply the endpoint and the log.
+    /// Starts a node. Tests supply the socket and the log.
     pub(super) fn start(
+        runtime: NodeRuntime,
         config: NodeConfig,
         machine: MachineType,
-        parts: Option<(Endpoint, RedbLog<Types>)>,
+        parts: Option<(UdpSocket, RedbLog<Types>)>,
     ) -> Boxed<'static, Result<Self, NodeError>> {
+        let runtime = Arc::new(runtime);
         Box::pin(async move {
             config.check().map_err(NodeError::Config)?;
             (machine.default)().encode().map_err(NodeError::config)?;
-            let (endpoint, log) = match parts {
-                Some((endpoint, log)) => (endpoint, Some(log)),
-                None => (bind(&config).await.map_err(NodeError::Listen)?, None),
+            let starting = async {
+                let (socket, log) = parts.unzip();
+                let endpoint = bind(&config, socket).await.map_err(NodeError::Listen)?;
+                let store = directory::open(&config, machine, log).await?;
+                Running::assemble(runtime.clone(), config, machine.name, endpoint, store).await
             };
-            let store = directory::open(&config, machine, log).await?;
-            Running::assemble(config, machine.name, endpoint, store).await
+            runtime.enter(starting).await
         })
     }
 
     async fn assemble(
+        runtime: Arc<NodeRuntime>,
         config: NodeConfig,
         name: &str,
         endpoint: Endpoint,
@@ -114,6 +118,7 @@ impl Running {
             window,
             _server: server,
             _tasks: tasks,
+            runtime,
         })
     }
 
@@ -138,6 +143,7 @@ impl Running {
 
     pub(super) fn shutdown(self: Arc<Self>) -> Boxed<'static, Result<(), NodeError>> {
         let (endpoint, disk) = (self.endpoint.clone(), self.store.log.disk_failure());
+        let (runtime, handle) = (self.runtime.clone(), self.runtime.handle().clone());
         let closing = async move {
             self.local.net.hand_over(&self.local.raft).await;
             self.local
@@ -149,12 +155,13 @@ impl Running {
             drop(self);
             closed.await;
             endpoint.close(LINGER).await;
+            drop(runtime);
             failure
                 .or(disk.get().map(NodeError::Failed))
                 .map_or(Ok(()), Err)
         };
         // The task finishes even if the caller is cancelled.
-        let closing = timeout(CLOSE_TIMEOUT, tokio::spawn(closing));
+        let closing = timeout(CLOSE_TIMEOUT, handle.spawn(closing));
         Box::pin(async {
             let closed = closing
                 .await
@@ -164,13 +171,17 @@ impl Running {
     }
 }
 
-async fn bind(config: &NodeConfig) -> io::Result<Endpoint> {
+async fn bind(config: &NodeConfig, socket: Option<UdpSocket>) -> io::Result<Endpoint> {
+    let builder = || Endpoint::builder().config(config.transport.clone());
+    if let Some(socket) = socket {
+        return Endpoint::from_socket_with(socket, builder());
+    }
     let address = config
         .listen
         .as_ref()
         .unwrap_or(&config.members[&config.id]);
     let name = aqueduct_net::tokio::resolvable(address);
-    let bind = || Endpoint::bind_with(&*name, Endpoint::builder().config(config.transport.clone()));
+    let bind = || Endpoint::bind_with(&*name, builder());
     let with_address = |it: io::Error| io::Error::new(it.kind(), format!("{address}: {it}"));
     let is_busy = |it: &io::Error| it.kind() == io::ErrorKind::AddrInUse;
     retry_while_busy(bind, is_busy).await.map_err(with_address)

@@ -1,6 +1,7 @@
 //! [`Store`]: openraft's state machine, with the state in memory and its snapshot on disk.
 //!
-//! The application's code runs on blocking threads, so that it cannot delay heartbeats.
+//! It applies commands and handles snapshots on blocking threads, so that the application's code
+//! cannot delay heartbeats. Queries run on the application's own threads.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};

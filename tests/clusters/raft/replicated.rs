@@ -276,3 +276,35 @@ fn node_at_another_address_says_where_the_cluster_expects_it() {
         .await;
     });
 }
+
+#[test]
+fn a_slow_query_does_not_delay_heartbeats() {
+    run(async {
+        let mut cluster = Cluster::new(Trust::Plaintext);
+        for id in 1..=3 {
+            // Followers start an election after about 1 s, which a busy host does not cause.
+            let mut config = cluster.config(id);
+            config.profile.election_min = Duration::from_millis(400);
+            config.profile.election_max = Duration::from_millis(500);
+            cluster.launch_with(config).await;
+        }
+        for is_local in [false, true] {
+            let leader = cluster.leader().await;
+            let (node, held) = (cluster.node(leader), cluster.trap(leader, Step::Query));
+            let reading = cluster.spawn(leader, async move {
+                match is_local {
+                    true => node.read_local(&SET.key).await,
+                    false => node.read(&SET.key).await,
+                }
+            });
+            let held = held.await;
+            let follower = cluster.node(leader % 3 + 1);
+            follower.leader_changed(None).await.unwrap();
+            let changed = follower.leader_changed(Some(leader));
+            let changed = tokio::time::timeout(Duration::from_secs(2), changed).await;
+            assert!(changed.is_err(), "the leader is now {changed:?}");
+            drop(held);
+            assert_eq!(reading.await.unwrap(), Ok(None));
+        }
+    });
+}

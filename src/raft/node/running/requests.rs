@@ -7,9 +7,10 @@ use openraft::error::RaftError;
 use tokio::sync::MappedMutexGuard;
 use tokio::time::{sleep, timeout};
 
-use super::{Boxed, Running};
+use super::Running;
 use crate::local::{Leader, Members, Term, Unserved};
 use crate::node::error::{NodeError, RequestError};
+use crate::node::runtime::Boxed;
 use crate::node::state::State;
 
 /// The largest encoded command.
@@ -55,7 +56,7 @@ impl Running {
     }
 
     pub(in crate::node) fn write(&self, command: Bytes) -> Served<'_, Bytes> {
-        Box::pin(async move {
+        self.runtime.enter(async move {
             let (bytes, raft) = (command.len(), &self.local.raft);
             if bytes > COMMAND_BYTES_MAX {
                 let why =
@@ -97,7 +98,7 @@ impl Running {
 
     /// Locks the state once it includes every write that has completed.
     pub(in crate::node) fn current_state(&self) -> Served<'_, MappedMutexGuard<'_, State>> {
-        Box::pin(self.state_after(async {
+        self.runtime.enter(self.state_after(async {
             self.check_leading()?;
             self.reads
                 .linearizable()
@@ -110,7 +111,7 @@ impl Running {
     }
 
     pub(in crate::node) fn local_state(&self) -> Served<'_, MappedMutexGuard<'_, State>> {
-        Box::pin(self.state_after(async {
+        self.runtime.enter(self.state_after(async {
             self.check_running()?;
             let why = "this node is not a member; it was removed, or has not joined yet";
             match self.local.is_member() {
@@ -133,7 +134,7 @@ impl Running {
     }
 
     pub(in crate::node) fn change_members(&self, change: Members) -> Served<'_, ()> {
-        Box::pin(async move {
+        self.runtime.enter(async move {
             self.check_running()?;
             if let Members::AddLearner { id, addr } | Members::SetAddress { id, addr } = &change {
                 self.config

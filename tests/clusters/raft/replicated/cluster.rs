@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use aqueduct::Config;
-use aqueduct::tokio::Endpoint;
 use aqueduct_clusters::faulty_disk::FaultyDisk;
 use aqueduct_clusters::paths::LongPaths;
 use aqueduct_raft::internal::start_on;
@@ -16,6 +15,7 @@ use aqueduct_testkit::in_seed_set;
 use aqueduct_testkit::random::Random;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::trap::{Held, Step, TRAP, Trap, Trapped};
@@ -41,6 +41,7 @@ struct Host {
     disk: FaultyDisk,
     directory: TempDir,
     trap: Arc<Trap>,
+    /// The application's runtime.
     runtime: Runtime,
 }
 
@@ -96,15 +97,9 @@ impl Cluster {
     pub(super) async fn launch_with(&mut self, config: NodeConfig) {
         let (id, host) = (config.id, &self.hosts[&config.id]);
         let (socket, disk) = (host.socket.try_clone().unwrap(), host.disk.clone());
-        let starting = host.runtime.spawn(async move {
-            let builder = Endpoint::builder().config(config.transport.clone());
-            start_on(
-                Endpoint::from_socket_with(socket, builder).unwrap(),
-                disk,
-                config,
-            )
-            .await
-        });
+        let trap = host.trap.clone();
+        let starting = start_on(socket, disk, config, move || TRAP.set(trap.clone()));
+        let starting = host.runtime.spawn(starting);
         let node = Arc::new(starting.await.unwrap().unwrap());
         self.nodes.lock().unwrap().insert(id, node);
     }
@@ -153,6 +148,15 @@ impl Cluster {
 
     pub(super) fn trap(&self, id: u64, step: Step) -> impl Future<Output = Held> + use<> {
         self.hosts[&id].trap.arm(step)
+    }
+
+    /// Runs `task` in the runtime that started a node, which has one worker thread.
+    pub(super) fn spawn<T: Send + 'static>(
+        &self,
+        id: u64,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.hosts[&id].runtime.spawn(task)
     }
 
     pub(super) fn stall(&self, id: u64) -> mpsc::Sender<()> {

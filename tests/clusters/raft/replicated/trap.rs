@@ -1,4 +1,4 @@
-//! A state machine that a test can hold in the middle of a snapshot.
+//! A state machine that a test can hold in the middle of a snapshot or a query.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, mpsc};
@@ -15,6 +15,7 @@ pub(super) enum Step {
     Decode,
     /// The state is dropped, as when a snapshot replaces it.
     Replace,
+    Query,
 }
 
 /// Blocks a node's thread until it is dropped.
@@ -81,6 +82,7 @@ impl StateMachine for Trapped {
     }
 
     fn query(&self, key: &u64) -> Option<u64> {
+        pass(Step::Query);
         self.0.query(key)
     }
 }
