@@ -24,7 +24,7 @@ pub(super) async fn run(shared: Arc<NodeShared>, mut moved: BTreeMap<u64, String
                 .get_node(id)
                 .is_some_and(|node| node.addr != *address);
             if !differs {
-                shared.net.override_address(*id, None);
+                shared.local.net.override_address(*id, None);
             }
             differs
         });
@@ -33,8 +33,8 @@ pub(super) async fn run(shared: Arc<NodeShared>, mut moved: BTreeMap<u64, String
                 .iter()
                 .map(|(id, address)| (*id, BasicNode::new(address)));
             let change = ChangeMembers::SetNodes(nodes.collect());
-            let mut term = Term::current(&shared.raft);
-            let changing = shared.raft.change_membership(change, false);
+            let mut term = Term::current(&shared.local.raft);
+            let changing = shared.local.raft.change_membership(change, false);
             match term.wait(changing).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => tracing::debug!(%error, "the new addresses were not stored"),
@@ -46,7 +46,7 @@ pub(super) async fn run(shared: Arc<NodeShared>, mut moved: BTreeMap<u64, String
 
 /// Returns the latest membership, unless another leader may still replace it.
 fn committed_members(shared: &NodeShared) -> Option<Membership<u64, BasicNode>> {
-    let metrics = shared.raft.metrics();
+    let metrics = shared.local.raft.metrics();
     let metrics = metrics.borrow();
     let latest = &metrics.membership_config;
     (*latest.log_id() <= metrics.last_applied).then(|| latest.membership().clone())

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{fmt, io};
 
+use aqueduct_raft::internal::{Failure, StartError};
 use aqueduct_raft::{OpenError, RaftProfile, Refusal};
 use aqueduct_rpc::msg::CodecError;
 
@@ -104,6 +105,22 @@ pub enum NodeError {
     /// A restore or recovery of this directory was interrupted. Repeat it.
     #[error("a restore or recovery of this directory was interrupted; run it again")]
     Unfinished,
+}
+
+impl NodeError {
+    pub(super) fn of(failure: Failure) -> Self {
+        match failure {
+            Failure::Refused(refusal) => NodeError::Refused(refusal),
+            Failure::Failed(why) => NodeError::Raft(why),
+        }
+    }
+
+    pub(super) fn of_start(error: StartError) -> Self {
+        match error {
+            StartError::Gap { applied, purged } => NodeError::Gap { applied, purged },
+            StartError::Profile(why) | StartError::Failed(why) => NodeError::Raft(why),
+        }
+    }
 }
 
 pub(super) fn raft(error: impl fmt::Display) -> NodeError {

@@ -4,10 +4,8 @@ use std::io;
 
 use aqueduct_raft::internal::{CURRENT, make_private, trust_entries};
 use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
-use openraft::LogIdOptionExt;
-use openraft::storage::{RaftLogStorage, RaftStateMachine};
 
-use super::config::{NodeConfig, NodeError, raft};
+use super::config::{NodeConfig, NodeError};
 use super::machine::{KvStore, KvTypes};
 
 pub(super) const LOG: &str = "log.redb";
@@ -48,21 +46,4 @@ pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), N
     };
     make_private(&config.folder, |name| FILES.contains(&name));
     Ok((store, trust_entries(log)))
-}
-
-/// Brings the log in line with the state, and returns the index of the next entry to apply.
-pub(super) async fn reconcile(
-    store: &KvStore,
-    log: &mut RedbLog<KvTypes>,
-) -> Result<u64, NodeError> {
-    let (applied, _) = store.clone().applied_state().await.map_err(raft)?;
-    log.reconcile(applied).await.map_err(raft)?;
-    let purged = log.get_log_state().await.map_err(raft)?.last_purged_log_id;
-    if purged > applied {
-        return Err(NodeError::Gap {
-            applied: applied.map_or(0, |id| id.index),
-            purged: purged.map_or(0, |id| id.index),
-        });
-    }
-    Ok(applied.next_index())
 }

@@ -16,5 +16,5 @@ pub fn limit_connections(config: &mut NodeConfig, connections: usize) {
 
 /// Makes a node reach a member at this address, without changing the stored one.
 pub fn override_address(node: &crate::KvNode, id: u64, address: String) {
-    node.shared.net.override_address(id, Some(address));
+    node.shared.local.net.override_address(id, Some(address));
 }

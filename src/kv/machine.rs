@@ -13,8 +13,7 @@ use std::time::Duration;
 
 use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
-use aqueduct_raft::internal::check_applied;
-use aqueduct_raft::internal::{BasicTypes, DiskFailure, SnapshotDir};
+use aqueduct_raft::internal::{BasicTypes, DiskFailure, LocalStore, SnapshotDir, check_applied};
 use bytes::Bytes;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
@@ -135,17 +134,28 @@ impl KvStore {
     }
 }
 
+impl LocalStore<KvTypes> for KvStore {
+    fn state_bytes(&self) -> u64 {
+        u64::try_from(self.read(|state| state.bytes())).unwrap_or(u64::MAX)
+    }
+
+    fn snapshot_bytes(&self) -> u64 {
+        let file = self.shared.files.current().ok().flatten();
+        let metadata = file.and_then(|file| file.metadata().ok());
+        metadata.map_or(0, |file| file.len())
+    }
+
+    fn disk_failure(&self) -> DiskFailure {
+        self.shared.failure.clone()
+    }
+}
+
 /// Methods for the node that owns the store.
 impl KvStore {
     /// Returns a future that completes once all clones are dropped and the file is closed.
     pub(super) fn closed(&self) -> impl Future<Output = ()> + use<> {
         let mut applied = self.shared.applied.subscribe();
         async move { _ = applied.wait_for(|_| false).await }
-    }
-
-    /// Returns the handle through which the state and snapshot files report that they have failed.
-    pub(super) fn disk_failure(&self) -> DiskFailure {
-        self.shared.failure.clone()
     }
 
     /// Sets the term in which this node is the leader (`None` if it is not), and returns the expiry

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Listener};
-use aqueduct_raft::internal::{DiskFailure, LocalNode, retry_while_busy};
+use aqueduct_raft::internal::{Failure, LocalConfig, LocalNode, LocalStore, retry_while_busy};
 use aqueduct_raft::{OpenError, PeerHealth, PeerIdentity, RaftNet, RaftService};
 use aqueduct_rpc::internal::reserve_for_nodes;
 use aqueduct_rpc::msg::tokio::RpcServer;
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard, ServerConfig};
-use openraft::{BasicNode, Raft, ServerState, SnapshotPolicy};
+use openraft::{BasicNode, Raft, ServerState};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -96,13 +96,14 @@ impl KvNode {
         let nodes: BTreeMap<_, _> = nodes.map(|(id, addr)| (id, BasicNode { addr })).collect();
         let (shared, (done, result)) = (Arc::clone(&self.shared), oneshot::channel());
         let initializing = async move {
-            let _ = done.send(shared.net.initialize(&shared.raft, nodes).await);
+            let _ = done.send(shared.local.net.initialize(&shared.local.raft, nodes).await);
         };
         (self.tasks.lock().unwrap_or_else(PoisonError::into_inner)).spawn(initializing);
         match tokio::time::timeout(INITIALIZE_WAIT, result).await {
             Ok(Ok(Err(error))) => Err(self.shared.failure().unwrap_or_else(|| raft(error))),
             _ => self
                 .shared
+                .local
                 .net
                 .refusal()
                 .map_or(Ok(()), |it| Err(it.into())),
@@ -116,7 +117,7 @@ impl KvNode {
 
     /// Returns the openraft handle.
     pub fn raft(&self) -> &Raft<KvTypes> {
-        &self.shared.raft
+        &self.shared.local.raft
     }
 
     /// Returns the node's status.
@@ -131,13 +132,13 @@ impl KvNode {
 
     /// Returns the status of the connections to another node, or `None` before the first call.
     pub fn peer_health(&self, id: u64) -> Option<PeerHealth> {
-        self.shared.net.peer_health(&id)
+        self.shared.local.net.peer_health(&id)
     }
 
     /// Returns how much the node has extended its profile's timeouts, because of a slow disk or a
     /// long path.
     pub fn timeout_extension(&self) -> Duration {
-        self.shared.net.timeout_extension()
+        self.shared.local.net.timeout_extension()
     }
 
     /// Waits until the node stops by itself, and returns the cause.
@@ -147,7 +148,7 @@ impl KvNode {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn stopped(&self) -> NodeError {
-        let _ = self.shared.raft.server_metrics().wait_for(|_| false).await;
+        self.shared.local.stopped().await;
         self.shared.failure().unwrap_or_else(|| raft("stopped"))
     }
 
@@ -160,7 +161,7 @@ impl KvNode {
     /// An election that has started continues.
     pub async fn hand_over(&self) -> Option<u64> {
         let _writes_wait = self.shared.writes.write().await;
-        self.shared.net.hand_over(&self.shared.raft).await
+        self.shared.local.hand_over().await
     }
 
     /// Transfers leadership, stops the node and closes its files. Acknowledged writes are durable.
@@ -172,21 +173,17 @@ impl KvNode {
     /// Cancelling drops the node without waiting for Raft.
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
         self.hand_over().await;
-        let ended = self.shared.raft.shutdown().await;
+        let mut closing = self.shared.local.stop().await;
         self.tasks().shutdown().await;
-        let (log, store) = (self.shared.log.closed(), self.shared.store.closed());
-        let disks = [
-            self.shared.log.disk_failure(),
-            self.shared.store.disk_failure(),
-        ];
+        let store = self.shared.store.closed();
         drop(self);
-        let _ = tokio::time::timeout(CLOSE_WAIT, log).await;
+        let _ = tokio::time::timeout(CLOSE_WAIT, closing.log_closed()).await;
         // Wait only briefly for the store to close, because the application may still hold a clone
         // of it.
         let _ = tokio::time::timeout(CLOSE_WAIT / 5, store).await;
-        match disks.iter().find_map(DiskFailure::get) {
-            Some(why) => Err(raft(why)),
-            None => ended.map_err(raft),
+        match closing.into_failure() {
+            Some(Failure::Failed(why)) => Err(raft(why)),
+            Some(Failure::Refused(_)) | None => Ok(()),
         }
     }
 
@@ -204,7 +201,7 @@ impl Drop for KvNode {
 impl fmt::Debug for KvNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KvNode")
-            .field("id", &self.shared.id)
+            .field("id", &self.shared.local.id)
             .finish_non_exhaustive()
     }
 }
@@ -229,7 +226,7 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
             NodeError::Log(OpenError::InUse) | NodeError::Store(StoreError::InUse)
         )
     };
-    let (store, mut log) = retry_while_busy(|| async { directory::open(&config) }, is_busy).await?;
+    let (store, log) = retry_while_busy(|| async { directory::open(&config) }, is_busy).await?;
     let listener = endpoint.listen()?;
     let transport = endpoint.config().clone();
     let net = RaftNet::builder(endpoint, me)
@@ -242,40 +239,25 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     if !store.bind(net.directory_id().await?.unwrap_or_default())? {
         return Err(NodeError::Mismatched);
     }
-    directory::reconcile(&store, &mut log).await?;
     for (id, address) in &config.moved {
         net.override_address(*id, Some(address.clone()));
     }
-    let mut raft_config = config.profile.config("kv").map_err(raft)?;
-    // openraft adds a log index to this value, which must not overflow.
-    let snapshot_after = config.snapshot_after.min(u64::MAX / 2);
-    raft_config.snapshot_policy = SnapshotPolicy::LogsSinceLast(snapshot_after);
-    raft_config.max_in_snapshot_log_to_keep = u64::MAX;
-    let machine = store.clone();
-    let raft = Raft::new(
-        config.id,
-        Arc::new(raft_config),
-        net.clone(),
-        log.clone(),
-        machine,
-    )
-    .await
-    .map_err(raft_failed)?;
-    let service = net.service(raft.clone());
-    let reads = net.read_batcher(raft.clone());
-    let proposer = Proposer::start(raft.clone());
-    let mut tasks = JoinSet::new();
-    let local = LocalNode::start(config.id, raft.clone(), net.clone(), &mut tasks);
-    let shared = Arc::new(NodeShared {
+    let settings = LocalConfig {
         id: config.id,
+        name: "kv",
+        profile: &config.profile,
+        snapshot_after: config.snapshot_after,
+        snapshot_after_bytes: config.snapshot_after_bytes,
+    };
+    let mut tasks = JoinSet::new();
+    let local = LocalNode::start(settings, net, log, store.clone(), &mut tasks).await;
+    let local = local.map_err(NodeError::of_start)?;
+    let service = local.net.service(local.raft.clone());
+    let shared = Arc::new(NodeShared {
         access: config.access,
         transport,
-        raft,
         store,
-        log,
-        net,
-        reads,
-        proposer,
+        proposer: Proposer::start(local.raft.clone()),
         local,
         writes: tokio::sync::RwLock::new(()),
     });
@@ -283,7 +265,6 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     tasks.spawn(serving);
     tasks.spawn(stop_on_store_failure(Arc::clone(&shared)));
     tasks.spawn(expire_leases(Arc::clone(&shared)));
-    tasks.spawn(Arc::clone(&shared).purge(config.snapshot_after, config.snapshot_after_bytes));
     tasks.spawn(address_change::run(Arc::clone(&shared), config.moved));
     let tasks = Mutex::new(tasks);
     Ok(KvNode { shared, tasks })
@@ -302,7 +283,7 @@ async fn serve(
     listener: Listener,
     connections: usize,
 ) {
-    let hello = shared.net.hello();
+    let hello = shared.local.net.hello();
     let config = ServerConfig {
         threads: HANDLERS_MAX,
         connections,
@@ -320,13 +301,13 @@ async fn serve(
 /// snapshot is received.
 async fn stop_on_store_failure(shared: Arc<NodeShared>) {
     shared.store.disk_failure().wait().await;
-    let _ = shared.raft.shutdown().await;
+    let _ = shared.local.raft.shutdown().await;
 }
 
 /// Tracks deadlines while this node is the leader: restarts every TTL on election, and proposes the
 /// expiry of leases and sessions.
 async fn expire_leases(shared: Arc<NodeShared>) {
-    let mut metrics = shared.raft.server_metrics();
+    let mut metrics = shared.local.raft.server_metrics();
     loop {
         let (state, term) = {
             let metrics = metrics.borrow_and_update();
@@ -354,8 +335,4 @@ async fn expire_leases(shared: Arc<NodeShared>) {
             () = shared.store.earlier_deadline() => {}
         }
     }
-}
-
-fn raft_failed(error: openraft::error::Fatal<u64>) -> NodeError {
-    raft(error)
 }

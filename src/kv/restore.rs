@@ -6,7 +6,9 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use aqueduct_net::system_clock;
-use aqueduct_raft::internal::{CURRENT, DiskFailure, create_directory, private_file, sync_name};
+use aqueduct_raft::internal::{
+    CURRENT, DiskFailure, LocalNode, LocalStore, create_directory, private_file, sync_name,
+};
 use aqueduct_raft::{PeerIdentity, RedbLog};
 use openraft::storage::RaftLogStorage;
 use openraft::{RaftLogReader, Vote};
@@ -204,14 +206,15 @@ async fn salvage(config: &NodeConfig) -> Result<(Backup, RedbLog<KvTypes>), Rest
     if !config.folder.join(LOG).try_exists()? {
         return Err(no_data());
     }
-    let (store, mut log) = directory::open(config)?;
+    let (mut store, mut log) = directory::open(config)?;
     if !store
         .belongs_to(log.directory_id())
         .map_err(NodeError::from)?
     {
         return Err(NodeError::Mismatched.into());
     }
-    let next = directory::reconcile(&store, &mut log).await?;
+    let next = LocalNode::check_log(&mut log, &mut store).await;
+    let next = next.map_err(NodeError::of_start)?;
     let entries = log.try_get_log_entries(next..).await.map_err(raft)?;
     let state = store.preview(entries).map_err(NodeError::from)?;
     if state.applied().index == 0 {

@@ -178,7 +178,7 @@ impl KvService {
         };
         let store = &self.node.store;
         let renewal = store.begin_renewal(id);
-        match self.node.reads.read_log_id().await {
+        match self.node.local.reads.read_log_id().await {
             Ok(read) => store.wait_applied(read.map_or(0, |read| read.index)).await,
             Err(error) => return Unserved::of_read(error).into(),
         }

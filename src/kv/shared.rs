@@ -1,29 +1,21 @@
 //! The state that a node's handle, RPC service and background tasks share.
 
-use std::sync::Arc;
-
-use aqueduct_raft::internal::{Leadership, LocalNode};
-use aqueduct_raft::{RaftNet, ReadBatcher, RedbLog};
-use openraft::{Raft, ServerState};
+use aqueduct_raft::internal::{Leadership, LocalNode, LocalStore};
+use openraft::ServerState;
 use tokio::sync::RwLock;
 
 use super::access::Access;
-use super::config::{NodeError, raft};
+use super::config::NodeError;
 use super::machine::{KvStore, KvTypes};
 use super::proposer::Proposer;
 use super::protocol::{NodeReport, NodeStatus, PeerProblem};
 
 /// The state that a node's tasks and RPC handlers share.
 pub(super) struct NodeShared {
-    pub(super) id: u64,
     pub(super) access: Access,
     /// The transport settings for connections to the leader.
     pub(super) transport: aqueduct_proto::Config,
-    pub(super) raft: Raft<KvTypes>,
     pub(super) store: KvStore,
-    pub(super) log: RedbLog<KvTypes>,
-    pub(super) net: RaftNet<KvTypes>,
-    pub(super) reads: ReadBatcher<KvTypes>,
     pub(super) proposer: Proposer,
     pub(super) local: LocalNode<KvTypes>,
     /// Locked exclusively during a leadership transfer, which holds back new writes so that the
@@ -33,8 +25,8 @@ pub(super) struct NodeShared {
 
 impl NodeShared {
     pub(super) fn status(&self) -> NodeStatus {
-        let server = self.raft.server_metrics().borrow().clone();
-        let data = self.raft.data_metrics().borrow().clone();
+        let server = self.local.raft.server_metrics().borrow().clone();
+        let data = self.local.raft.data_metrics().borrow().clone();
         let membership = server.membership_config.membership();
         let nodes = membership.nodes();
         let (state, leader) = match self.local.has_stopped() {
@@ -42,7 +34,7 @@ impl NodeShared {
             false => (server.state, server.current_leader),
         };
         NodeStatus {
-            id: self.id,
+            id: self.local.id,
             state: format!("{state:?}"),
             term: server.vote.leader_id().get_term(),
             leader,
@@ -51,7 +43,7 @@ impl NodeShared {
             snapshot_index: data.snapshot.map(|id| id.index),
             voters: membership.voter_ids().collect(),
             nodes: nodes.map(|(id, node)| (*id, node.addr.clone())).collect(),
-            has_quorum: state != ServerState::Shutdown && self.net.has_quorum(),
+            has_quorum: state != ServerState::Shutdown && self.local.net.has_quorum(),
             records: self
                 .store
                 .read(|state| u64::try_from(state.records()).unwrap_or(u64::MAX)),
@@ -60,37 +52,15 @@ impl NodeShared {
 
     /// Returns why the node has stopped by itself, if it has.
     pub(super) fn failure(&self) -> Option<NodeError> {
-        if let Some(refusal) = self.net.refusal() {
-            return Some(refusal.into());
-        }
-        if let Some(why) = self.log.failure().or(self.store.disk_failure().get()) {
-            return Some(raft(why));
-        }
-        let fatal = self.raft.metrics().borrow().running_state.clone().err();
-        fatal.map(raft)
-    }
-
-    pub(super) fn state_bytes(&self) -> u64 {
-        u64::try_from(self.store.read(|state| state.bytes())).unwrap_or(u64::MAX)
-    }
-
-    /// Takes snapshots and purges the log until Raft stops.
-    pub(super) async fn purge(self: Arc<Self>, every: u64, bytes: u64) {
-        let (state, snapshot) = (|| self.state_bytes(), || self.store.snapshot_bytes());
-        self.local
-            .purge(&self.log, [&state, &snapshot], every, bytes)
-            .await;
+        self.local.failure().map(NodeError::of)
     }
 
     pub(super) fn report(&self) -> NodeReport {
         let status = self.status();
-        let last_log = self.raft.data_metrics().borrow().last_log;
+        let last_log = self.local.raft.data_metrics().borrow().last_log;
         let is_partitioned = *self.local.is_partitioned.borrow();
-        // A follower that has a leader contacts no other node, so its peer health is outdated.
-        let is_calling = is_partitioned || status.leader == Some(self.id);
-        let peers = status.nodes.iter().filter(|_| is_calling);
-        let problems = peers.filter_map(|(id, _)| {
-            let health = self.net.peer_health(id)?;
+        let problems = status.nodes.iter().filter_map(|(id, _)| {
+            let health = self.local.current_health(*id)?;
             Some(PeerProblem {
                 id: *id,
                 is_refused: health.is_refused,
@@ -103,14 +73,14 @@ impl NodeShared {
         NodeReport {
             problems: problems.collect(),
             last_log_term: last_log.map_or(0, |id| id.leader_id.term),
-            founding_id: self.net.founding_id(),
+            founding_id: self.local.net.founding_id(),
             is_serving: !is_partitioned && status.leader.is_some() && status.has_quorum,
             failure: self.failure().map(|error| error.to_string()),
-            state_bytes: self.state_bytes(),
-            log_bytes: self.log.bytes_from(0),
+            state_bytes: self.store.state_bytes(),
+            log_bytes: self.local.log.bytes_from(0),
             leases,
             sessions,
-            commit_p99: self.log.commit_p99(),
+            commit_p99: self.local.log.commit_p99(),
             status,
         }
     }
@@ -118,14 +88,10 @@ impl NodeShared {
     /// Returns the leader's address, or `None` if it is unknown or this node is partitioned.
     pub(super) fn leader_address(&self) -> Option<String> {
         match self.local.leader() {
-            Leadership::At(leader) => {
-                (!*self.local.is_partitioned.borrow()).then_some(leader.address)
-            }
-            Leadership::Here if self.net.has_quorum() => {
-                let metrics = self.raft.server_metrics();
-                let metrics = metrics.borrow();
-                let membership = metrics.membership_config.membership();
-                membership.get_node(&self.id).map(|node| node.addr.clone())
+            Leadership::At(_) => self.local.reachable_leader().map(|it| it.address),
+            Leadership::Here if self.local.net.has_quorum() => {
+                let members = self.local.members();
+                members.get_node(&self.local.id).map(|it| it.addr.clone())
             }
             Leadership::Here | Leadership::Unknown => None,
         }

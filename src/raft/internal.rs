@@ -10,7 +10,10 @@ pub use crate::durable::{
     sync_name,
 };
 pub use crate::leader_mode::check_applied;
-pub use crate::local::{BasicTypes, Leadership, LocalNode, Members, Term, Unserved};
+pub use crate::local::{
+    BasicTypes, Closing, Failure, Leadership, LocalConfig, LocalNode, LocalStore, Members,
+    StartError, Term, Unserved,
+};
 pub use crate::node::{recode_snapshot, start_on};
 pub use crate::private::{make_private, private_file};
 pub use crate::snapshots::{CURRENT, SnapshotDir, TempFile, Transfer, is_intact};

@@ -3,6 +3,8 @@
 mod members;
 mod partition;
 mod purge;
+mod start;
+mod stop;
 mod term;
 mod unserved;
 
@@ -10,16 +12,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::impls::OneshotResponder;
+use openraft::storage::RaftStateMachine;
 use openraft::{BasicNode, Membership, Raft, RaftTypeConfig, ServerState, TokioRuntime};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
 
 pub use self::members::Members;
 pub(crate) use self::members::{ADDR_BYTES_MAX, MEMBERS_MAX};
+pub use self::start::{LocalConfig, StartError};
+pub use self::stop::{Closing, Failure};
 pub use self::term::Term;
 pub use self::unserved::{Leader, Unserved};
-use crate::elections::elections;
-use crate::net::RaftNet;
+use crate::durable::DiskFailure;
+use crate::log::RedbLog;
+use crate::net::{PeerHealth, RaftNet};
+use crate::reads::ReadBatcher;
 
 /// A follower counts as unreachable if nothing has arrived from it for this long.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -35,17 +41,38 @@ pub trait BasicTypes:
 {
 }
 
-/// This process's member of a cluster.
+/// A state machine with snapshot files. Clones share it.
+pub trait LocalStore<C: BasicTypes>: RaftStateMachine<C> + Clone {
+    /// Returns the size of the state in bytes, or an estimate.
+    fn state_bytes(&self) -> u64;
+
+    /// Returns the size of the current snapshot in bytes.
+    fn snapshot_bytes(&self) -> u64;
+
+    /// Returns the handle through which its files report that they have failed.
+    fn disk_failure(&self) -> DiskFailure;
+}
+
+/// This process's member of a cluster. Each clone keeps the log open.
 #[derive(Clone)]
 pub struct LocalNode<C: BasicTypes> {
-    pub(crate) id: u64,
-    pub(crate) raft: Raft<C>,
-    pub(crate) net: RaftNet<C>,
+    /// The node ID.
+    pub id: u64,
+    /// The openraft handle.
+    pub raft: Raft<C>,
+    /// The connections to the other nodes.
+    pub net: RaftNet<C>,
+    /// The log.
+    pub log: RedbLog<C>,
+    /// Confirms the leadership for linearizable reads.
+    pub reads: ReadBatcher<C>,
     /// True while the node is partitioned. The cluster may then commit entries that this node
     /// misses.
     pub is_partitioned: watch::Receiver<bool>,
     /// A single permit that serializes membership changes.
     changes: Arc<Semaphore>,
+    /// The failures of the log and of the state's files.
+    disks: [DiskFailure; 2],
 }
 
 /// A node's view of which node is the leader.
@@ -60,29 +87,6 @@ pub enum Leadership {
 }
 
 impl<C: BasicTypes> LocalNode<C> {
-    /// Adds the election timer and the detection of partitions to `tasks`.
-    pub fn start(id: u64, raft: Raft<C>, net: RaftNet<C>, tasks: &mut JoinSet<()>) -> Self {
-        let (partitioned, is_partitioned) = watch::channel(false);
-        tasks.spawn(partition::run(raft.clone(), net.clone(), partitioned));
-        // The seed only keeps nodes from timing out together, so the ID can stand in for it.
-        let seed = getrandom::u64().unwrap_or(id);
-        tasks.spawn(elections(raft.clone(), net.clone(), seed));
-        let changes = Arc::new(Semaphore::new(1));
-        LocalNode {
-            id,
-            raft,
-            net,
-            is_partitioned,
-            changes,
-        }
-    }
-
-    /// Returns whether Raft has stopped permanently, for example after a disk failure. openraft's
-    /// server metrics then keep their last values.
-    pub fn has_stopped(&self) -> bool {
-        self.raft.server_metrics().has_changed().is_err()
-    }
-
     /// Returns the latest membership that this node knows.
     pub fn members(&self) -> Membership<u64, BasicNode> {
         let metrics = self.raft.server_metrics();
@@ -113,6 +117,20 @@ impl<C: BasicTypes> LocalNode<C> {
         }
         let leader = Leader::of(&metrics).filter(|leader| leader.id != self.id);
         leader.map_or(Leadership::Unknown, Leadership::At)
+    }
+
+    /// Returns the leader, which may be this node, unless this node has lost contact with it.
+    pub fn reachable_leader(&self) -> Option<Leader> {
+        let leader = Leader::of(&self.raft.server_metrics().borrow());
+        leader.filter(|_| !*self.is_partitioned.borrow())
+    }
+
+    /// Returns the status of the connections to a peer, unless it is outdated. That is the case on
+    /// a follower that has a leader and on a stopped node, because they contact no other node.
+    pub fn current_health(&self, id: u64) -> Option<PeerHealth> {
+        let is_following = self.reachable_leader().is_some_and(|it| it.id != self.id);
+        let is_outdated = is_following || self.has_stopped();
+        self.net.peer_health(&id).filter(|_| !is_outdated)
     }
 
     /// Fails unless this node is the leader and has a quorum.

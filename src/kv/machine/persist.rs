@@ -107,11 +107,4 @@ impl KvStore {
         let bound = self.shared.disk().directory()?;
         Ok(self.applied_index() == 0 || bound.is_none() || bound == directory)
     }
-
-    /// Returns the size of the current snapshot in bytes, or 0.
-    pub(crate) fn snapshot_bytes(&self) -> u64 {
-        let file = self.shared.files.current().ok().flatten();
-        let metadata = file.and_then(|file| file.metadata().ok());
-        metadata.map_or(0, |file| file.len())
-    }
 }

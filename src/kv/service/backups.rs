@@ -33,7 +33,10 @@ impl KvService {
             Ok(Outcome::Failed(why)) => return Err(failed(&why)),
             _ => return Err(failed(&"the node cannot reach a majority")),
         }
-        let (store, header) = (self.node.store.clone(), header(self.node.net.founding_id()));
+        let (store, header) = (
+            self.node.store.clone(),
+            header(self.node.local.net.founding_id()),
+        );
         // The task keeps the permit until the file is written, even if the client disconnects.
         let export = tokio::spawn(async move { (store.export(header).await, permit) });
         let (unfinished, permit) = export.await.map_err(|error| failed(&error))?;

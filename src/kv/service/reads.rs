@@ -25,7 +25,7 @@ impl KvService {
     pub(super) async fn read(&self, read: Read, timeout: Duration) -> Outcome<Found> {
         // Such a node gets no entries, so its state would stay empty or stale.
         if read.consistency != Consistency::Linearizable && !self.node.local.is_member() {
-            let id = self.node.id;
+            let id = self.node.local.id;
             return Outcome::Failed(format!(
                 "node {id} is not a member; it was removed, or has not joined yet"
             ));
@@ -96,7 +96,7 @@ impl KvService {
     /// Returns the log index that must be applied before a read that starts now. Asks the leader,
     /// and waits for an election if there is none.
     async fn confirmed_index(&self) -> Outcome<u64> {
-        let mut changes = self.node.raft.server_metrics();
+        let mut changes = self.node.local.raft.server_metrics();
         loop {
             changes.mark_unchanged();
             let confirmed = async {
@@ -119,11 +119,11 @@ impl KvService {
     }
 
     async fn request_read_index(&self, address: &str) -> Outcome<u64> {
-        let lease = Duration::from_millis(self.node.raft.config().election_timeout_max);
-        let timeout = lease.max(READ_INDEX_TIMEOUT_MIN) + self.node.net.timeout_extension();
+        let lease = Duration::from_millis(self.node.local.raft.config().election_timeout_max);
+        let timeout = lease.max(READ_INDEX_TIMEOUT_MIN) + self.node.local.net.timeout_extension();
         let request = async {
             let client = self.leader_client(address).await?;
-            if !self.node.net.admits(&client.peer()) {
+            if !self.node.local.net.admits(&client.peer()) {
                 // Another cluster's leader may have taken over the address.
                 return Err(RpcError::NotSent("the node there is not admitted".into()));
             }
@@ -156,7 +156,7 @@ impl KvService {
         if let Some(known) = known {
             return Ok(known);
         }
-        let hello = self.node.net.hello();
+        let hello = self.node.local.net.hello();
         let not_sent = |error: std::io::Error| RpcError::NotSent(error.to_string());
         let addresses = self.names.resolve(leader).await.map_err(not_sent)?;
         let stream = Stream::connect_with(&addresses[..], &self.node.transport).await;
@@ -176,7 +176,7 @@ impl KvService {
         if let Some(refused) = self.refuse() {
             return refused;
         }
-        match self.node.reads.read_log_id().await {
+        match self.node.local.reads.read_log_id().await {
             Ok(read) => Outcome::Done(read.map_or(0, |read| read.index)),
             Err(error) => Unserved::of_read(error).into(),
         }
@@ -185,7 +185,7 @@ impl KvService {
     /// Waits for a leader whose address is not `except`, and returns its address. A client sets
     /// `except` to the address at which it got no response.
     pub(super) async fn leader(&self, except: Option<String>) -> Outcome<String> {
-        let mut changes = self.node.raft.server_metrics();
+        let mut changes = self.node.local.raft.server_metrics();
         let mut is_partitioned = self.node.local.is_partitioned.clone();
         loop {
             changes.mark_unchanged();

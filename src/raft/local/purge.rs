@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use openraft::{LogId, LogIdOptionExt};
 
-use super::{BasicTypes, LocalNode};
-use crate::log::RedbLog;
+use super::{BasicTypes, LocalNode, LocalStore};
 
 /// The most entries that are kept for a slow follower, as a multiple of the number of entries
 /// between two snapshots.
@@ -27,29 +26,26 @@ const INTERVAL: Duration = Duration::from_millis(100);
 impl<C: BasicTypes> LocalNode<C> {
     /// Takes snapshots and purges the log until Raft stops. `every` is the number of entries after
     /// which openraft takes a snapshot by itself.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    pub async fn purge(
-        &self,
-        log: &RedbLog<C>,
-        [state_bytes, snapshot_bytes]: [&(dyn Fn() -> u64 + Sync); 2],
+    pub(super) async fn purge(
+        self,
+        store: impl LocalStore<C>,
         every: u64,
         snapshot_after_bytes: u64,
     ) {
+        let log = &self.log;
         let metrics = self.raft.data_metrics();
         // The largest size of the state since the last snapshot, in bytes.
         let mut peak = 0;
         // The state's peak size before the node started is unknown, so estimate it from the
         // snapshot's size.
-        let mut inherited = snapshot_bytes();
+        let mut inherited = store.snapshot_bytes();
         let mut snapshot_before = metrics.borrow().snapshot;
         while !self.has_stopped() {
             tokio::time::sleep(INTERVAL).await;
             let data = metrics.borrow().clone();
-            let state = state_bytes();
+            let state = store.state_bytes();
             if std::mem::replace(&mut snapshot_before, data.snapshot) != data.snapshot {
-                (peak, inherited) = (snapshot_bytes().min(peak), 0);
+                (peak, inherited) = (store.snapshot_bytes().min(peak), 0);
             }
             peak = peak.max(state);
             let newer = log.bytes_from(data.snapshot.next_index());

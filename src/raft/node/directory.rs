@@ -1,10 +1,8 @@
-//! Opens a node's directory, and checks that its log and its snapshot fit together.
+//! The layout of a node's directory, and how it is opened.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-
-use openraft::storage::RaftLogStorage;
 
 use super::config::NodeConfig;
 use super::error::NodeError;
@@ -13,6 +11,7 @@ use super::state::MachineType;
 use super::store::{STATE, Store, Types};
 use crate::durable::{create_directory, retry_while_busy, sync_name};
 use crate::identity::PeerIdentity;
+use crate::local::StartError;
 use crate::log::{OpenError, RedbLog};
 use crate::private::make_private;
 use crate::snapshots::CURRENT;
@@ -45,18 +44,21 @@ pub(super) async fn open(
         .await
         .map_err(NodeError::failed)?
         .map_err(unusable)?;
-    let applied = store.state().await.map_err(NodeError::failed)?.applied.last;
-    let mut log = store.log.clone();
-    let stored = log.get_log_state().await.map_err(NodeError::failed)?;
-    if stored.last_purged_log_id > applied {
-        return Err(unusable(format!(
-            "`{STATE}/{CURRENT}` is missing, or older than the log"
-        )));
-    }
-    log.reconcile(applied).await.map_err(NodeError::failed)?;
     let is_own = |name: &str| [LOG, RECEIPT, STATE, CURRENT].contains(&name);
     make_private(&config.directory, is_own);
     Ok(Arc::new(store))
+}
+
+/// Converts the error of a node that was started from `directory`.
+pub(super) fn start_error(directory: &Path, error: StartError) -> NodeError {
+    match error {
+        StartError::Profile(why) => NodeError::Config(why),
+        StartError::Gap { .. } => {
+            let why = format!("`{STATE}/{CURRENT}` is missing, or older than the log");
+            NodeError::directory(directory, why)
+        }
+        StartError::Failed(why) => NodeError::Failed(why),
+    }
 }
 
 async fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, String> {

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::local::{Leader, Unserved};
+use crate::local::{Failure, Leader, Unserved};
 use crate::refusal::Refusal;
 
 /// The reason why a request to a [`RaftNode`](super::RaftNode) failed.
@@ -82,6 +82,13 @@ pub enum NodeError {
 }
 
 impl NodeError {
+    pub(super) fn of(failure: Failure) -> Self {
+        match failure {
+            Failure::Refused(refusal) => NodeError::Refused(refusal),
+            Failure::Failed(why) => NodeError::Failed(why),
+        }
+    }
+
     pub(super) fn config(why: impl ToString) -> Self {
         NodeError::Config(why.to_string())
     }

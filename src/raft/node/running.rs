@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_net::tokio::Endpoint;
-use openraft::error::Fatal;
-use openraft::{BasicNode, Raft, SnapshotPolicy};
+use openraft::BasicNode;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -24,10 +23,9 @@ use super::runtime::{Boxed, NodeRuntime};
 use super::state::MachineType;
 use super::store::{Store, Types};
 use crate::durable::retry_while_busy;
-use crate::local::LocalNode;
+use crate::local::{LocalConfig, LocalNode};
 use crate::log::RedbLog;
 use crate::net::RaftNet;
-use crate::reads::ReadBatcher;
 use crate::server::RaftServer;
 
 /// How long connections may take to close before they are reset.
@@ -41,7 +39,6 @@ pub(super) struct Running {
     endpoint: Endpoint,
     local: LocalNode<Types>,
     store: Arc<Store>,
-    reads: ReadBatcher<Types>,
     /// Has a permit for each byte of commands that may be uncommitted.
     window: Arc<Semaphore>,
     _server: RaftServer,
@@ -79,26 +76,24 @@ impl Running {
         store: Arc<Store>,
     ) -> Result<Self, NodeError> {
         let (id, log) = (config.id, store.log.clone());
-        let mut settings = config.profile.config(name).map_err(NodeError::config)?;
-        // openraft adds a log index to this value, which must not overflow.
-        let every = config.snapshot_after.min(u64::MAX / 2);
-        settings.snapshot_policy = SnapshotPolicy::LogsSinceLast(every);
-        settings.max_in_snapshot_log_to_keep = u64::MAX;
         let listener = endpoint.listen().map_err(NodeError::Listen)?;
         let net = RaftNet::builder(endpoint.clone(), config.identity(name)?)
             .node_keys(config.keys.clone())
             .log(&log)
             .profile(&config.profile);
         let net = net.build().map_err(NodeError::config)?;
-        let raft = Raft::new(id, Arc::new(settings), net.clone(), log, store.clone());
-        let raft = raft.await.map_err(NodeError::failed)?;
-        // Raft publishes its stored membership before it handles the first request.
-        raft.is_initialized().await.map_err(NodeError::failed)?;
-        let (server, mut tasks) = (net.serve(listener, raft.clone()), JoinSet::new());
-        let reads = net.read_batcher(raft.clone());
-        let local = LocalNode::start(id, raft.clone(), net.clone(), &mut tasks);
-        let bytes = config.snapshot_after_bytes;
-        tasks.spawn(store.clone().purge(local.clone(), every, bytes));
+        let settings = LocalConfig {
+            id,
+            name,
+            profile: &config.profile,
+            snapshot_after: config.snapshot_after,
+            snapshot_after_bytes: config.snapshot_after_bytes,
+        };
+        let mut tasks = JoinSet::new();
+        let local = LocalNode::start(settings, net.clone(), log, store.clone(), &mut tasks).await;
+        let local = local.map_err(|error| directory::start_error(&config.directory, error))?;
+        let raft = local.raft.clone();
+        let server = net.serve(listener, raft.clone());
         if config.members.keys().next() == Some(&id) {
             let members = config
                 .members
@@ -114,7 +109,6 @@ impl Running {
             endpoint,
             local,
             store,
-            reads,
             window,
             _server: server,
             _tasks: tasks,
@@ -124,40 +118,27 @@ impl Running {
 
     /// Returns why the node has stopped by itself, if it has.
     pub(super) fn failure(&self) -> Option<NodeError> {
-        let fatal = self.local.raft.metrics().borrow().running_state.clone();
-        let fatal = match fatal {
-            Ok(()) if self.local.has_stopped() => Some(Fatal::Panicked),
-            fatal => fatal.err().filter(|it| *it != Fatal::Stopped),
-        };
-        let refusal = self.local.net.refusal().map(NodeError::Refused);
-        refusal
-            .or(self.store.log.failure().map(NodeError::Failed))
-            .or(fatal.map(NodeError::failed))
+        self.local.failure().map(NodeError::of)
     }
 
     /// Completes when Raft has stopped. The future does not keep the files open.
     pub(super) fn stopped(&self) -> Boxed<'static, ()> {
-        let mut metrics = self.local.raft.server_metrics();
-        Box::pin(async move { drop(metrics.wait_for(|_| false).await) })
+        Box::pin(self.local.stopped())
     }
 
     pub(super) fn shutdown(self: Arc<Self>) -> Boxed<'static, Result<(), NodeError>> {
-        let (endpoint, disk) = (self.endpoint.clone(), self.store.log.disk_failure());
-        let (runtime, handle) = (self.runtime.clone(), self.runtime.handle().clone());
+        let (endpoint, runtime) = (self.endpoint.clone(), self.runtime.clone());
+        let handle = runtime.handle().clone();
         let closing = async move {
-            self.local.net.hand_over(&self.local.raft).await;
-            self.local
-                .raft
-                .shutdown()
-                .await
-                .map_err(NodeError::failed)?;
-            let (failure, closed) = (self.failure(), self.store.log.closed());
+            self.local.hand_over().await;
+            let mut closing = self.local.stop().await;
             drop(self);
-            closed.await;
+            closing.log_closed().await;
             endpoint.close(LINGER).await;
             drop(runtime);
-            failure
-                .or(disk.get().map(NodeError::Failed))
+            closing
+                .into_failure()
+                .map(NodeError::of)
                 .map_or(Ok(()), Err)
         };
         // The task finishes even if the caller is cancelled.

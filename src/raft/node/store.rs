@@ -19,7 +19,8 @@ use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard};
 use super::config::NodeConfig;
 use super::format::Format;
 use super::state::{Applied, Response, State};
-use crate::local::{BasicTypes, LocalNode};
+use crate::durable::DiskFailure;
+use crate::local::{BasicTypes, LocalStore};
 use crate::log::RedbLog;
 use crate::snapshots::{SnapshotDir, TempFile, Transfer};
 use crate::wire::META_BYTES_MAX;
@@ -73,13 +74,6 @@ impl Store {
 
     pub(super) async fn state(&self) -> io::Result<MappedMutexGuard<'_, State>> {
         MutexGuard::try_map(self.state.lock().await, Option::as_mut).map_err(|_| has_failed())
-    }
-
-    /// Takes snapshots and purges the log until Raft stops.
-    pub(super) async fn purge(self: Arc<Self>, local: LocalNode<Types>, every: u64, bytes: u64) {
-        // The state's size is known only from its last snapshot.
-        let size = || self.snapshot_bytes.load(Relaxed);
-        local.purge(&self.log, [&size, &size], every, bytes).await;
     }
 
     /// Runs `work` on a blocking thread. An error or a panic stops Raft.
@@ -155,6 +149,21 @@ impl Store {
             meta: applied.into_meta(),
             snapshot: Box::new(Transfer::to_send(file, Arc::clone(&self.files))?),
         })
+    }
+}
+
+impl LocalStore<Types> for Arc<Store> {
+    /// The state's size is known only from its last snapshot.
+    fn state_bytes(&self) -> u64 {
+        self.snapshot_bytes()
+    }
+
+    fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes.load(Relaxed)
+    }
+
+    fn disk_failure(&self) -> DiskFailure {
+        self.log.disk_failure()
     }
 }
 

@@ -100,7 +100,8 @@ impl Running {
     pub(in crate::node) fn current_state(&self) -> Served<'_, MappedMutexGuard<'_, State>> {
         self.runtime.enter(self.state_after(async {
             self.check_leading()?;
-            self.reads
+            self.local
+                .reads
                 .linearizable()
                 .await
                 .map_err(|error| match error {
@@ -147,11 +148,6 @@ impl Running {
         })
     }
 
-    fn leader(&self) -> Option<Leader> {
-        let leader = Leader::of(&self.local.raft.server_metrics().borrow());
-        leader.filter(|_| !*self.local.is_partitioned.borrow())
-    }
-
     /// Completes when the leader may have changed since this call, or Raft has stopped. The future
     /// does not keep the files open.
     pub(in crate::node) fn changed(&self) -> Boxed<'static, ()> {
@@ -169,17 +165,19 @@ impl Running {
 
     pub(in crate::node) fn status(&self) -> Result<NodeStatus, RequestError> {
         self.check_running()?;
-        let (local, leader, members) = (&self.local, self.leader(), self.local.members());
+        let (local, leader, members) = (
+            &self.local,
+            self.local.reachable_leader(),
+            self.local.members(),
+        );
         let data = local.raft.data_metrics().borrow().clone();
-        // A follower that has a leader contacts no other node, so its peer health is outdated.
-        let is_calling = leader.as_ref().is_none_or(|it| it.id == local.id);
         let peers = members.nodes().map(|(id, _)| id).chain(
             self.config
                 .members
                 .keys()
                 .filter(|_| data.last_log.is_none()),
         );
-        let problem = |id: &u64| Some((*id, local.net.peer_health(id)?.problem?));
+        let problem = |id: &u64| Some((*id, local.current_health(*id)?.problem?));
         let known_at = members.get_node(&local.id).map(|it| &it.addr);
         let misplaced = known_at
             .filter(|it| leader.is_none() && **it != self.config.members[&local.id])
@@ -198,11 +196,7 @@ impl Running {
             voters: members.voter_ids().collect(),
             applied_index: data.last_applied.map_or(0, |id| id.index),
             purged_index: data.purged.map_or(0, |id| id.index),
-            problems: peers
-                .filter(|_| is_calling)
-                .filter_map(problem)
-                .chain(misplaced)
-                .collect(),
+            problems: peers.filter_map(problem).chain(misplaced).collect(),
         })
     }
 }

@@ -1,0 +1,128 @@
+//! Checks a node's log against its state, and starts Raft with its background tasks.
+
+use std::sync::Arc;
+
+use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use openraft::{LogIdOptionExt, Raft, SnapshotPolicy};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+
+use super::{BasicTypes, LocalNode, LocalStore, partition};
+use crate::elections::elections;
+use crate::log::RedbLog;
+use crate::net::RaftNet;
+use crate::profile::RaftProfile;
+
+/// The settings that every kind of node has.
+#[derive(Clone, Copy, Debug)]
+pub struct LocalConfig<'a> {
+    /// The node ID.
+    pub id: u64,
+    /// The cluster's name in openraft's log messages.
+    pub name: &'a str,
+    /// The shortest Raft timeouts.
+    pub profile: &'a RaftProfile,
+    /// The number of log entries between snapshots.
+    pub snapshot_after: u64,
+    /// The bytes of log entries between snapshots, unless the state is larger.
+    pub snapshot_after_bytes: u64,
+}
+
+/// The reason why a node cannot start.
+#[derive(Debug)]
+pub enum StartError {
+    /// openraft refuses the profile.
+    Profile(String),
+    /// The snapshot that held the entries between the state and the log is lost or corrupt.
+    Gap {
+        /// The index of the last entry applied to the state.
+        applied: u64,
+        /// The index of the last entry purged from the log.
+        purged: u64,
+    },
+    /// The log, the state or Raft has failed.
+    Failed(String),
+}
+
+impl<C: BasicTypes> LocalNode<C> {
+    /// Starts Raft, and adds the election timer, the detection of partitions and the purging of the
+    /// log to `tasks`. `net` must have been built with this log and profile. The caller serves it.
+    ///
+    /// # Cancel safety
+    /// Cancelling leaves nothing running.
+    pub async fn start(
+        config: LocalConfig<'_>,
+        net: RaftNet<C>,
+        mut log: RedbLog<C>,
+        mut store: impl LocalStore<C>,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<Self, StartError> {
+        Self::check_log(&mut log, &mut store).await?;
+        let settings = config.profile.config(config.name);
+        let mut settings = settings.map_err(|error| StartError::Profile(error.to_string()))?;
+        // openraft adds a log index to this value, which must not overflow.
+        let every = config.snapshot_after.min(u64::MAX / 2);
+        settings.snapshot_policy = SnapshotPolicy::LogsSinceLast(every);
+        settings.max_in_snapshot_log_to_keep = u64::MAX;
+        let id = config.id;
+        let raft = Raft::new(
+            id,
+            Arc::new(settings),
+            net.clone(),
+            log.clone(),
+            store.clone(),
+        );
+        let raft = raft.await.map_err(failed)?;
+        // Raft publishes its stored membership before it handles the first request.
+        raft.is_initialized().await.map_err(failed)?;
+
+        let (partitioned, is_partitioned) = watch::channel(false);
+        tasks.spawn(partition::run(raft.clone(), net.clone(), partitioned));
+        // The seed only keeps nodes from timing out together, so the ID can stand in for it.
+        let seed = getrandom::u64().unwrap_or(id);
+        tasks.spawn(elections(raft.clone(), net.clone(), seed));
+        let node = LocalNode {
+            id,
+            reads: net.read_batcher(raft.clone()),
+            disks: [log.disk_failure(), store.disk_failure()],
+            raft,
+            net,
+            log,
+            is_partitioned,
+            changes: Arc::new(Semaphore::new(1)),
+        };
+        tasks.spawn(
+            node.clone()
+                .purge(store, every, config.snapshot_after_bytes),
+        );
+        Ok(node)
+    }
+
+    /// Brings the log in line with the state, and returns the index of the next entry to apply.
+    ///
+    /// # Cancel safety
+    /// As [`RedbLog::reconcile`].
+    pub async fn check_log(
+        log: &mut RedbLog<C>,
+        state: &mut impl RaftStateMachine<C>,
+    ) -> Result<u64, StartError> {
+        let (applied, _) = state.applied_state().await.map_err(failed)?;
+        let purged = log
+            .get_log_state()
+            .await
+            .map_err(failed)?
+            .last_purged_log_id;
+        if purged > applied {
+            return Err(StartError::Gap {
+                applied: applied.index().unwrap_or(0),
+                purged: purged.index().unwrap_or(0),
+            });
+        }
+        log.reconcile(applied).await.map_err(failed)?;
+        Ok(applied.next_index())
+    }
+}
+
+fn failed(why: impl ToString) -> StartError {
+    StartError::Failed(why.to_string())
+}

@@ -1,0 +1,103 @@
+//! Stops a node, and finds why one has stopped by itself.
+
+use std::fmt;
+use std::pin::Pin;
+
+use openraft::error::Fatal;
+
+use super::{BasicTypes, LocalNode};
+use crate::durable::DiskFailure;
+use crate::refusal::Refusal;
+
+/// The reason why a node has stopped by itself.
+#[derive(Debug)]
+pub enum Failure {
+    /// Its data contradicts what the cluster has recorded for it.
+    Refused(Refusal),
+    /// The disk, the state machine or Raft has failed.
+    Failed(String),
+}
+
+/// A node whose Raft has stopped, and whose files close once the last task lets go of them.
+pub struct Closing {
+    failure: Option<Failure>,
+    disks: [DiskFailure; 2],
+    log_closed: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+impl<C: BasicTypes> LocalNode<C> {
+    /// Returns whether Raft has stopped permanently, for example after a disk failure. openraft's
+    /// server metrics then keep their last values.
+    pub fn has_stopped(&self) -> bool {
+        self.raft.server_metrics().has_changed().is_err()
+    }
+
+    /// Completes when Raft has stopped. The future does not keep the files open.
+    pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<C> {
+        let mut metrics = self.raft.server_metrics();
+        async move { drop(metrics.wait_for(|_| false).await) }
+    }
+
+    /// Returns why the node has stopped by itself, if it has.
+    pub fn failure(&self) -> Option<Failure> {
+        if let Some(refusal) = self.net.refusal() {
+            return Some(Failure::Refused(refusal));
+        }
+        // Raft publishes its error before it stops, so read them in the opposite order.
+        let has_stopped = self.has_stopped();
+        let fatal = match self.raft.metrics().borrow().running_state.clone() {
+            Ok(()) if has_stopped => Some(Fatal::Panicked),
+            state => state.err().filter(|it| *it != Fatal::Stopped),
+        };
+        disk_failure(&self.disks).or(fatal.map(|it| Failure::Failed(it.to_string())))
+    }
+
+    /// Transfers leadership to another voter if this node leads, and returns that voter's ID.
+    ///
+    /// # Cancel safety
+    /// An election that has started continues.
+    pub async fn hand_over(&self) -> Option<u64> {
+        self.net.hand_over(&self.raft).await
+    }
+
+    /// Stops Raft. The caller must then drop this node and its tasks, so that the files close.
+    ///
+    /// # Cancel safety
+    /// Raft still stops.
+    pub async fn stop(&self) -> Closing {
+        let ended = self.raft.shutdown().await;
+        let unclean = ended.err().map(|error| Failure::Failed(error.to_string()));
+        Closing {
+            failure: self.failure().or(unclean),
+            disks: self.disks.clone(),
+            log_closed: Box::pin(self.log.closed()),
+        }
+    }
+}
+
+impl Closing {
+    /// Waits until the log is closed. Call it once.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn log_closed(&mut self) {
+        self.log_closed.as_mut().await;
+    }
+
+    /// Returns why the node had stopped by itself, or why closing its files has failed.
+    pub fn into_failure(self) -> Option<Failure> {
+        self.failure.or(disk_failure(&self.disks))
+    }
+}
+
+impl fmt::Debug for Closing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Closing")
+            .field("failure", &self.failure)
+            .finish_non_exhaustive()
+    }
+}
+
+fn disk_failure(disks: &[DiskFailure]) -> Option<Failure> {
+    disks.iter().find_map(DiskFailure::get).map(Failure::Failed)
+}
