@@ -56,7 +56,6 @@ mod shared;
 mod snapshot;
 #[cfg_attr(not(test), warn(clippy::as_conversions))]
 mod state;
-mod transfer;
 
 pub use access::Access;
 pub use answer::{Answer, Change, OpAnswer, Refusal, Versioned};
@@ -76,7 +75,6 @@ pub use recipe::{LockState, Mutex};
 pub use restore::{RecoverOptions, RestoreError, Restored, recover_with, restore};
 pub use snapshot::SnapshotError;
 pub use state::{Applied, Position, StateMachine};
-pub use transfer::SnapshotFile;
 
 #[cfg(test)]
 mod tests;

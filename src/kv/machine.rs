@@ -7,13 +7,15 @@ mod rebase;
 
 use std::fmt::{self, Debug};
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
-use aqueduct_raft::internal::{BasicTypes, DiskFailure, LocalStore, SnapshotDir, check_applied};
+use aqueduct_raft::internal::{
+    BasicTypes, DiskFailure, LocalStore, SnapshotDir, TempFile, Transfer, check_applied,
+};
 use bytes::Bytes;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
@@ -31,9 +33,8 @@ use super::command::{Cmd, Request};
 use super::disk::{Disk, StoreError, guarded};
 use super::events::{EventLog, Watched, Watcher, Watchers};
 use super::limits::Limits;
-use super::snapshot::read_snapshot_head;
+use super::snapshot::{read_snapshot, read_snapshot_head};
 use super::state::{Position, StateMachine};
-use super::transfer::SnapshotFile;
 
 /// The maximum number of expiries that are proposed in one batch.
 const EXPIRED_MAX: usize = 512;
@@ -48,7 +49,7 @@ openraft::declare_raft_types!(
         R = Vec<Answer>,
         NodeId = u64,
         Node = BasicNode,
-        SnapshotData = SnapshotFile
+        SnapshotData = Transfer<StateMachine>
 );
 
 impl BasicTypes for KvTypes {}
@@ -299,7 +300,7 @@ impl Shared {
 
     /// Wraps a snapshot file and its metadata for openraft.
     fn snapshot(&self, engine: Engine, file: File) -> Result<Snapshot<KvTypes>, StoreError> {
-        let file = SnapshotFile::to_send(file, Arc::clone(&self.files))?;
+        let file = Transfer::to_send(file, Arc::clone(&self.files))?;
         Ok(Snapshot {
             meta: engine.meta(),
             snapshot: Box::new(file),
@@ -429,10 +430,16 @@ impl RaftStateMachine<KvTypes> for KvStore {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Outcome<Box<SnapshotFile>> {
+    async fn begin_receiving_snapshot(&mut self) -> Outcome<Box<Transfer<StateMachine>>> {
         let begin = |shared: &Shared| {
-            let files = Arc::clone(&shared.files);
-            Ok(SnapshotFile::to_receive(files, shared.limits)?)
+            let (files, limits) = (Arc::clone(&shared.files), shared.limits);
+            let verify = move |mut received: TempFile| {
+                received.file.rewind()?;
+                let state = read_snapshot(&mut received.file, &limits).map_err(io::Error::other)?;
+                files.publish(&received, state.applied().index)?;
+                Ok(state)
+            };
+            Ok(Transfer::to_receive(Arc::clone(&shared.files), verify)?)
         };
         let file = run_blocking(&self.shared, begin).await;
         let file = file.map_err(|error| StorageIOError::write_snapshot(None, error))?;
@@ -442,21 +449,21 @@ impl RaftStateMachine<KvTypes> for KvStore {
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta<u64, BasicNode>,
-        snapshot: Box<SnapshotFile>,
+        snapshot: Box<Transfer<StateMachine>>,
     ) -> Outcome<()> {
         let unreadable = |error: &io::Error| {
             let signature = Some(meta.signature());
             StorageIOError::read_snapshot(signature, AnyError::new(error))
         };
         let mut snapshot = snapshot;
-        if !snapshot.0.is_incoming() {
+        if !snapshot.is_incoming() {
             // The file belongs to another store, so copy it into this store's directory first.
             let mut copy = self.begin_receiving_snapshot().await?;
             let copied = tokio::io::copy(&mut snapshot, &mut copy).await;
             copied.map_err(|error| unreadable(&error))?;
             snapshot = copy;
         }
-        let state = snapshot.0.into_state().await;
+        let state = snapshot.into_state().await;
         let state = state.map_err(|error| unreadable(&error))?;
         let installed = run_blocking(&self.shared, move |shared| shared.install(state)).await;
         installed.map_err(|error| StorageIOError::write_state_machine(error).into())

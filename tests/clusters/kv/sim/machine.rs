@@ -4,7 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use aqueduct_kv::{Answer, Cmd, Expect, KvStore, KvTypes, Limits, Request, SnapshotFile};
+use aqueduct_kv::{Answer, Cmd, Expect, KvStore, KvTypes, Limits, Request, StateMachine};
+use aqueduct_raft::internal::Transfer;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
     BasicNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, SnapshotMeta, StorageError,
@@ -25,7 +26,7 @@ openraft::declare_raft_types!(
         R = Vec<Answer>,
         NodeId = u64,
         Node = BasicNode,
-        SnapshotData = SnapshotFile,
+        SnapshotData = Transfer<StateMachine>,
         AsyncRuntime = SimRuntime
 );
 
@@ -92,19 +93,19 @@ pub(crate) fn copy_directory(from: &Path, to: PathBuf) -> PathBuf {
 }
 
 /// Reads a whole snapshot file.
-pub(crate) fn content(mut file: SnapshotFile) -> Option<Vec<u8>> {
+pub(crate) fn content(mut file: Transfer<StateMachine>) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     block_on(file.read_to_end(&mut bytes)).ok()?;
     Some(bytes)
 }
 
 /// Appends received bytes to a snapshot file.
-pub(crate) fn fill(file: &mut SnapshotFile, bytes: &[u8]) -> Option<()> {
+pub(crate) fn fill(file: &mut Transfer<StateMachine>, bytes: &[u8]) -> Option<()> {
     block_on(file.write_all(bytes)).ok()
 }
 
 /// Closes a received snapshot file, which verifies it and makes it durable.
-pub(crate) fn close(file: &mut SnapshotFile) -> Option<()> {
+pub(crate) fn close(file: &mut Transfer<StateMachine>) -> Option<()> {
     block_on(file.shutdown()).ok()
 }
 
@@ -146,14 +147,14 @@ impl RaftStateMachine<Types> for Machine {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Outcome<Box<SnapshotFile>> {
+    async fn begin_receiving_snapshot(&mut self) -> Outcome<Box<Transfer<StateMachine>>> {
         block_on(self.store.begin_receiving_snapshot())
     }
 
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta<u64, BasicNode>,
-        snapshot: Box<SnapshotFile>,
+        snapshot: Box<Transfer<StateMachine>>,
     ) -> Outcome<()> {
         block_on(self.store.install_snapshot(meta, snapshot))
     }
