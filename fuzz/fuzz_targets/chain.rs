@@ -2,10 +2,10 @@
 
 #![no_main]
 
-use aqueduct::chain::internal::{Frame, FrameBuffer, Upward};
-use aqueduct::chain::{
-    Ack, Chain, Member, Offer, Overlap, Plan, Replica, Snapshot, State, Store, Write,
+use aqueduct::chain::internal::{
+    Ack, Frame, FrameBuffer, Offer, Overlap, Plan, Replica, Snapshot, State, Upward, Write,
 };
+use aqueduct::chain::{Chain, Member, Store};
 use aqueduct::msg::{Codec, Postcard};
 use aqueduct::time::Time;
 

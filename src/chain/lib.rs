@@ -8,9 +8,6 @@
 //! Run a [`ChainNode`] on each server and connect with a [`ChainClient`]. Both are generic over a
 //! [`StateMachine`]; [`Store`] is a key-value map. The membership and the replicas' leases are kept
 //! in an [`aqueduct_kv`] cluster. `docs/CHAIN.md` has a quick start and the guarantees.
-//!
-//! [`Replica`], [`Chain::next_step`] and [`Watchdog`] are the sans-I/O protocol, for simulations
-//! and custom drivers.
 
 mod client;
 mod control;
@@ -32,12 +29,9 @@ mod wire;
 
 pub use client::{ChainClient, ClientConfig, ReadFrom};
 pub use error::{ChainError, FormatError, NodeError};
-pub use history::{Conflict, Offer, Overlap, Position};
-pub use machine::{Outcome, State, StateMachine, Write};
-pub use membership::{Candidate, Chain, MEMBERS_MAX, Member, Role, Stamp, Step, Wait};
+pub use history::{Conflict, Position};
+pub use machine::StateMachine;
+pub use membership::{Chain, MEMBERS_MAX, Member, Role};
 pub use node::{ChainNode, NodeConfig};
-pub use replica::{Ack, Append, Mark, Plan, Read, Rejection, Replica};
-pub use snapshot::Snapshot;
 pub use store::{Command, KEY_BYTES_MAX, Response, STORE_BYTES_MAX, Store, VALUE_BYTES_MAX};
-pub use watchdog::{Fault, Watchdog};
 pub use wire::NodeStatus;

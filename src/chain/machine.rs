@@ -79,7 +79,7 @@ pub struct State<S> {
     index: u64,
     sessions: Sessions,
     machine: S,
-    /// Skipped here, because a [`Snapshot`](crate::Snapshot) encodes it separately.
+    /// Skipped here, because a [`Snapshot`](crate::internal::Snapshot) encodes it separately.
     #[serde(skip)]
     pub(crate) history: History,
 }

@@ -46,7 +46,7 @@ pub struct Member {
     pub address: String,
     /// The ID of its lease.
     pub lease: u64,
-    /// The epoch in which it got its data. If its directory has an earlier [`Stamp`], the directory
+    /// The epoch in which it got its data. If its directory has an earlier stamp, the directory
     /// is out of date.
     pub since: u64,
 }
@@ -118,7 +118,7 @@ pub struct Candidate {
     pub lease: u64,
     /// The stamp of its directory.
     pub stamp: Stamp,
-    /// The result of [`Replica::may_promote`](crate::Replica::may_promote) in this epoch.
+    /// The result of [`Replica::may_promote`](crate::internal::Replica::may_promote) in this epoch.
     pub may_promote: bool,
     /// Whether an operator has declared its data to be the best that is left.
     pub recover: bool,
@@ -195,6 +195,7 @@ impl Chain {
     }
 
     /// Returns a chain that consists of one replica.
+    #[doc(hidden)]
     pub fn of(me: &Candidate, id: u64, machine: &str, epoch: u64) -> Chain {
         Chain {
             id,
@@ -207,6 +208,7 @@ impl Chain {
 
     /// Decides what a replica does next. `live` holds the leases that had not ended. It must have
     /// been read together with this record or after it.
+    #[doc(hidden)]
     pub fn next_step(&self, live: &BTreeSet<u64>, me: &Candidate) -> Step {
         let is_live = |member: &Member| live.contains(&member.lease);
         let role = self.role(me.lease);

@@ -67,7 +67,8 @@ struct Entry {
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
-/// use aqueduct::kv::{Cmd, ExpiryId, LeaseClock, Limits, Position, Request, StateMachine};
+/// use aqueduct::kv::internal::{ExpiryId, LeaseClock};
+/// use aqueduct::kv::{Cmd, Limits, Position, Request, StateMachine};
 /// use aqueduct::time::Time;
 ///
 /// let mut state = StateMachine::new(Limits::default());
@@ -85,7 +86,7 @@ struct Entry {
 /// let revoke = Cmd::LeaseRevoke { id: 2, term: Some(5) };
 /// assert_eq!(clock.poll_expired(Time::from_millis(1_600)), Some(revoke));
 /// assert!(clock.begin_renewal(ExpiryId::Lease(2)).is_err());
-/// # Ok::<(), aqueduct::kv::NotHeld>(())
+/// # Ok::<(), aqueduct::kv::internal::NotHeld>(())
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct LeaseClock {

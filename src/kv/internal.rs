@@ -1,6 +1,10 @@
 //! Items for the other crates of this project. They are not part of the public API.
 
+pub use crate::answer::Change;
+pub use crate::clock::{ExpiryId, LeaseClock, NotHeld, Renewal};
+pub use crate::lease::LeaseView;
 pub use crate::snapshot::{read_snapshot, write_snapshot};
+pub use crate::state::Applied;
 use crate::{KvClient, NodeConfig};
 
 /// Returns a node's reason for not serving the client's latest call that ended in

@@ -12,7 +12,7 @@ use aqueduct_proto::time::Time;
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
-/// use aqueduct::kv::LeaseView;
+/// use aqueduct::kv::internal::LeaseView;
 /// use aqueduct::time::Time;
 /// use std::time::Duration;
 ///

@@ -12,9 +12,9 @@
 //! [`StateMachine`] deterministically applies writes, transactions, leases and sessions.
 //! [`KvStore`] persists it for openraft, next to a [`RedbLog`](aqueduct_raft::RedbLog).
 //!
-//! Time stays outside the state machine: [`LeaseClock`] tracks deadlines on the leader, and
-//! [`LeaseView`] on the holder. [`Mutex`] builds locks and elections from commands, and [`fence`]
-//! rejects stale holders.
+//! Time stays outside the state machine: the leader tracks the deadlines of leases, and each holder
+//! tracks its own. [`Mutex`] builds locks and elections from commands, and [`fence`] rejects stale
+//! holders.
 //!
 //! [`KvClient::backup`], [`restore`] and [`recover_with`] handle the loss of a cluster.
 
@@ -58,15 +58,14 @@ mod snapshot;
 mod state;
 
 pub use access::Access;
-pub use answer::{Answer, Change, OpAnswer, Refusal, Versioned};
+pub use answer::{Answer, OpAnswer, Refusal, Versioned};
 pub use backup::{Backup, BackupError, read_backup};
 pub use client::{ClientConfig, KvClient, KvError, Lease, LockGuard, Probe, WriteOnce};
-pub use clock::{ExpiryId, LeaseClock, NotHeld, Renewal, SESSION_TTL};
+pub use clock::SESSION_TTL;
 pub use command::{Cmd, Compare, Expect, Op, Request, Txn};
 pub use config::{NodeConfig, NodeError};
 pub use disk::StoreError;
 pub use events::{Event, Watched};
-pub use lease::LeaseView;
 pub use limits::Limits;
 pub use machine::{KvStore, KvTypes};
 pub use node::KvNode;
@@ -74,7 +73,7 @@ pub use protocol::{Consistency, Found, NodeReport, NodeStatus, PeerProblem};
 pub use recipe::{LockState, Mutex};
 pub use restore::{RecoverOptions, RestoreError, Restored, recover_with, restore};
 pub use snapshot::SnapshotError;
-pub use state::{Applied, Position, StateMachine};
+pub use state::{Position, StateMachine};
 
 #[cfg(test)]
 mod tests;

@@ -81,6 +81,7 @@ impl StateMachine {
     ///
     /// # Panics
     /// If the entry does not follow the last one applied.
+    #[doc(hidden)]
     pub fn apply(&mut self, at: Position, request: &Request) -> Applied {
         self.skip(at);
         self.execute_request(request)
@@ -93,7 +94,7 @@ impl StateMachine {
     ///
     /// # Panics
     /// As [`apply`](Self::apply).
-    pub fn apply_all(&mut self, at: Position, requests: &[Request]) -> Vec<Applied> {
+    pub(crate) fn apply_all(&mut self, at: Position, requests: &[Request]) -> Vec<Applied> {
         self.skip(at);
         requests
             .iter()

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::internal::*;
 use super::snapshot::{SnapshotWriter, read_snapshot, write_snapshot};
 use super::*;
 

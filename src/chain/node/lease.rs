@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aqueduct_kv::{ClientConfig, KvClient, KvError, LeaseView};
+use aqueduct_kv::internal::LeaseView;
+use aqueduct_kv::{ClientConfig, KvClient, KvError};
 use aqueduct_net::tokio::Stream;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{self, Hello, Mismatch, RpcError};

@@ -12,7 +12,7 @@ use crate::membership::Role;
 pub struct Mark {
     /// The index of the last write that is known to be committed once the mark is durable.
     pub committed: u64,
-    /// The epoch to put in the directory's [`Stamp`](crate::Stamp). `None` keeps the stored epoch,
+    /// The epoch to put in the directory's [`Stamp`](crate::internal::Stamp). `None` keeps the stored epoch,
     /// because the data is not up to date in the current one.
     pub epoch: Option<u64>,
 }

@@ -2,7 +2,8 @@
 
 use std::io::{self, IsTerminal, Read, Write};
 
-use aqueduct_chain::{ChainClient, Fault, ReadFrom, Store, VALUE_BYTES_MAX};
+use aqueduct_chain::internal::Fault;
+use aqueduct_chain::{ChainClient, ReadFrom, Store, VALUE_BYTES_MAX};
 use aqueduct_kv::Expect;
 use serde_json::json;
 

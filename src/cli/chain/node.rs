@@ -7,8 +7,8 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use aqueduct_chain::internal::recovery_cancelled;
-use aqueduct_chain::{ChainNode, Command, NodeConfig, NodeError, Store, Wait};
+use aqueduct_chain::internal::{Wait, recovery_cancelled};
+use aqueduct_chain::{ChainNode, Command, NodeConfig, NodeError, Store};
 use aqueduct_kv::KvNode;
 use aqueduct_raft::OpenError;
 use aqueduct_raft::internal::create_directory;

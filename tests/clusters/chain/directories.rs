@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use aqueduct_chain::{ChainNode, Conflict, NodeError, StateMachine, Store, Wait};
+use aqueduct_chain::internal::Wait;
+use aqueduct_chain::{ChainNode, Conflict, NodeError, StateMachine, Store};
 
 use crate::chain::cluster::{Cluster, endpoint, run, until, value};
 

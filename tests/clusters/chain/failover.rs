@@ -3,8 +3,9 @@
 use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
+use aqueduct_chain::internal::Fault;
 use aqueduct_chain::{
-    ChainClient, ChainError, ChainNode, Fault, ReadFrom, Role, StateMachine, Store, VALUE_BYTES_MAX,
+    ChainClient, ChainError, ChainNode, ReadFrom, Role, StateMachine, Store, VALUE_BYTES_MAX,
 };
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::tier;

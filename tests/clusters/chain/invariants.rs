@@ -1,6 +1,7 @@
 //! The invariants that must hold after every step of a [`World`].
 
-use aqueduct_chain::{Read, Replica, StateMachine};
+use aqueduct_chain::StateMachine;
+use aqueduct_chain::internal::{Read, Replica};
 
 use crate::chain::journal::Journal;
 use crate::chain::world::{SESSION, World};

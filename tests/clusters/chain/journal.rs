@@ -1,7 +1,8 @@
 //! A state machine of registers that also records which commands it applied.
 
 use aqueduct::msg::{Codec, Postcard};
-use aqueduct_chain::{StateMachine, Write};
+use aqueduct_chain::StateMachine;
+use aqueduct_chain::internal::Write;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Default, Hash, Debug, Serialize, Deserialize)]

@@ -3,7 +3,8 @@
 //! Every step checks that no acknowledged write is removed from the last disk that has it, unless
 //! an operator accepts the loss.
 
-use aqueduct_chain::{Overlap, Replica, Role, State, Write};
+use aqueduct_chain::Role;
+use aqueduct_chain::internal::{Overlap, Replica, State, Write};
 use aqueduct_testkit::{in_seed_set, tier};
 
 use crate::chain::journal::{Journal, Set};

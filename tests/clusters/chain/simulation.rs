@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use aqueduct::msg::{Codec, Postcard};
-use aqueduct_chain::{Ack, Outcome, Read, Role, StateMachine};
+use aqueduct_chain::internal::{Ack, Outcome, Read};
+use aqueduct_chain::{Role, StateMachine};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 

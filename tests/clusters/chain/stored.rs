@@ -9,9 +9,9 @@ use std::time::Duration;
 use aqueduct::Config;
 use aqueduct::msg::tokio::Pool;
 use aqueduct::msg::{Class, Codec, Hello, PoolConfig, Postcard};
+use aqueduct_chain::internal::{Outcome, Rejection, Write};
 use aqueduct_chain::{
-    ChainClient, ChainNode, ClientConfig, Command, NodeConfig, Outcome, ReadFrom, Rejection,
-    Response, Store, Write,
+    ChainClient, ChainNode, ClientConfig, Command, NodeConfig, ReadFrom, Response, Store,
 };
 use aqueduct_clusters::archive;
 use aqueduct_kv::{Cmd, KvClient, KvNode};

@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use aqueduct::time::Time;
-use aqueduct_chain::{Candidate, Chain, Member, Role, Stamp, State, StateMachine, Step, Write};
-use aqueduct_kv::LeaseView;
+use aqueduct_chain::internal::{Candidate, Stamp, State, Step, Write};
+use aqueduct_chain::{Chain, Member, Role, StateMachine};
+use aqueduct_kv::internal::LeaseView;
 
 use self::links::Link;
 pub(crate) use self::node::Disk;

@@ -3,7 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use aqueduct::time::Time;
-use aqueduct_chain::{Ack, Append, Conflict, Offer, Plan, Stamp, State};
+use aqueduct_chain::Conflict;
+use aqueduct_chain::internal::{Ack, Append, Offer, Plan, Stamp, State};
 
 use super::{Disk, Dropped, LEASE, World, index_of};
 use crate::chain::journal::Journal;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use aqueduct::time::Time;
-use aqueduct_chain::{
-    Chain, Conflict, Mark, Offer, Overlap, Plan, Replica, Role, Stamp, State, Watchdog, Write,
+use aqueduct_chain::internal::{
+    Mark, Offer, Overlap, Plan, Replica, Stamp, State, Watchdog, Write,
 };
+use aqueduct_chain::{Chain, Conflict, Role};
 
 use super::LEASE;
 use crate::chain::journal::Journal;
