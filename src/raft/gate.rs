@@ -16,14 +16,14 @@ use tokio::sync::{Notify, watch};
 use crate::admission::{Activity, Decision, IdentityRecord, decide, merge_peer_ledger};
 use crate::history::{EncodedId, History, Owner, RECORDS_MAX, Record};
 use crate::ledger::{Founding, Ledger, Predecessor};
-use crate::log::{LogLink, RedbLog};
+use crate::log::{LogHandle, RedbLog};
 use crate::refusal::{Refusal, RefusalCause};
 
 /// The feature bit that a node sets in its HELLO message if it supports the IDENTIFY request.
 pub(crate) const IDENTIFY_FEATURE: u32 = 1;
 
 pub(crate) struct Gate {
-    pub(crate) log: Arc<dyn LogLink>,
+    pub(crate) log: Arc<dyn LogHandle>,
     /// Formats an encoded node ID.
     format_id: fn(&[u8]) -> String,
     state: Mutex<State>,
@@ -53,7 +53,7 @@ impl Gate {
     /// directory. The updated history is written to disk later, before it is first sent to a peer.
     pub(crate) fn new(
         name: EncodedId,
-        log: Arc<dyn LogLink>,
+        log: Arc<dyn LogHandle>,
         format_id: fn(&[u8]) -> String,
     ) -> io::Result<Self> {
         let (stored, found) = log.as_opened();
@@ -304,14 +304,14 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     /// If this log's cluster has not had a leader yet, returns the founding ID of the cluster that
     /// it [supersedes](RedbLog::supersede).
     pub fn founding_id(&self) -> Option<u128> {
-        let ledger = self.link().as_opened().0?;
+        let ledger = self.weak_handle().as_opened().0?;
         ledger.founding_id().or_else(|| ledger.predecessor?.id)
     }
 
     /// Returns the ID of the data directory, as stored when the log was opened.
     #[doc(hidden)]
     pub fn directory_id(&self) -> Option<u128> {
-        Some(self.link().as_opened().0?.history.directory)
+        Some(self.weak_handle().as_opened().0?.history.directory)
     }
 
     /// Marks a new log as belonging to a new cluster that replaces an old one. `founding_id` is the
@@ -331,7 +331,10 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             id: founding_id,
             at: unix_millis(),
         });
-        self.link().save(&ledger).await.map_err(io::Error::other)
+        self.weak_handle()
+            .save(&ledger)
+            .await
+            .map_err(io::Error::other)
     }
 }
 

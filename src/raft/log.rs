@@ -15,7 +15,7 @@
 mod disk;
 mod error;
 mod file;
-mod link;
+mod handle;
 mod open;
 mod receipt;
 mod recent;
@@ -44,7 +44,7 @@ use tokio::sync::{oneshot, watch};
 use self::disk::Write;
 pub use self::error::{CorruptionLocation, OpenError};
 use self::file::{Db, LogFile};
-pub(crate) use self::link::{LogLink, Unflushed};
+pub(crate) use self::handle::{LogHandle, Unflushed};
 use self::open::Contents;
 pub(crate) use self::recent::RecentEntries;
 use self::seal::unseal;

@@ -44,7 +44,7 @@ use super::gate::{Gate, IDENTIFY_FEATURE};
 use super::identify::Identifier;
 use super::keys::NodeKeys;
 use super::latency::Latency;
-use super::log::{LogLink, RecentEntries, RedbLog, Unflushed};
+use super::log::{LogHandle, RecentEntries, RedbLog, Unflushed};
 use super::wire::{AHEAD_FEATURE, Header, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
@@ -84,7 +84,7 @@ pub struct RaftNetBuilder<C: RaftTypeConfig> {
     endpoint: Endpoint,
     me: PeerIdentity,
     settings: Settings,
-    log: Option<Arc<dyn LogLink>>,
+    log: Option<Arc<dyn LogHandle>>,
     recent: Option<RecentEntries<C>>,
 }
 
@@ -105,7 +105,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     /// while its own disk writes them, and keeps several appends in flight on a long path. Build
     /// only one network for each opened log.
     pub fn log(mut self, log: &RedbLog<C>) -> Self {
-        self.log = Some(log.link());
+        self.log = Some(log.weak_handle());
         self.recent = Some(RecentEntries::of(log));
         self
     }

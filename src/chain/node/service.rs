@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::frames::FrameReader;
 use super::progress;
 use super::shared::Shared;
-use super::upstream::Link;
+use super::upstream::IncomingLink;
 use crate::error::NodeError;
 use crate::machine::{MESSAGE_BYTES_MAX, Outcome, StateMachine, Write};
 use crate::membership::{Member, Stamp};
@@ -35,7 +35,7 @@ const NOT_PREDECESSOR: &str = "only the predecessor's key may replicate";
 
 struct ReplicaService<S: StateMachine> {
     shared: Arc<Shared<S>>,
-    links: mpsc::Sender<Link>,
+    links: mpsc::Sender<IncomingLink>,
     large_requests: Semaphore,
     probes: Semaphore,
 }
@@ -43,7 +43,7 @@ struct ReplicaService<S: StateMachine> {
 pub(super) async fn serve<S: StateMachine>(
     shared: Arc<Shared<S>>,
     listener: Listener,
-    links: mpsc::Sender<Link>,
+    links: mpsc::Sender<IncomingLink>,
 ) -> Result<(), NodeError> {
     let hello = Hello {
         node: shared.name.identity(shared.config.id).node,
@@ -238,7 +238,7 @@ impl<S: StateMachine> ReplicaService<S> {
             .on_running_member("the tail has connected");
         let (writer, acks) = tokio::io::duplex(ACK_BUFFER_BYTES);
         let stamp = Stamp { chain, epoch };
-        let link = Link {
+        let link = IncomingLink {
             stamp,
             reader,
             writer,

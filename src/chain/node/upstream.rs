@@ -20,7 +20,7 @@ use crate::wire::{Frame, Upward, frame};
 const DISK_FAILED: &str = "the disk has failed";
 
 /// A link whose first frame named the replica's chain and epoch.
-pub(super) struct Link {
+pub(super) struct IncomingLink {
     pub(super) stamp: Stamp,
     pub(super) reader: FrameReader,
     pub(super) writer: DuplexStream,
@@ -29,7 +29,7 @@ pub(super) struct Link {
 /// Serves the newest link.
 pub(super) async fn run<S: StateMachine>(
     shared: Arc<Shared<S>>,
-    mut links: mpsc::Receiver<Link>,
+    mut links: mpsc::Receiver<IncomingLink>,
 ) -> Result<(), NodeError> {
     let mut next = links.recv().await;
     while let Some(link) = next {
@@ -49,7 +49,7 @@ pub(super) async fn run<S: StateMachine>(
 
 async fn serve<S: StateMachine>(
     shared: &Shared<S>,
-    mut link: Link,
+    mut link: IncomingLink,
 ) -> Result<Infallible, LinkError> {
     let start = answer_offer(shared, &mut link).await?;
     link.writer.write_all(&frame(&Upward::Start(start))).await?;
@@ -70,7 +70,7 @@ async fn serve<S: StateMachine>(
 /// replica's responses still sends offers.
 async fn answer_offer<S: StateMachine>(
     shared: &Shared<S>,
-    link: &mut Link,
+    link: &mut IncomingLink,
 ) -> Result<Option<u64>, LinkError> {
     let (stamp, offer) = (link.stamp, link.reader.next(|| ()).await?);
     let plan = shared.lock().replica.plan(stamp.epoch, &offer)?;

@@ -55,7 +55,8 @@ async fn serve(listener: Listener, sshd: SocketAddr) -> Result<(), Error> {
     let remote = tokio::select! {
         biased;
         accepted = single::accept(&listener, WAIT) => accepted.map_err(Error::lost)?,
-        // The client's next attempt may need this port.
+        // The client has logged out without connecting. Exit at once to free the UDP port, because
+        // the server that its next attempt starts may have no other.
         () = logout => return Err(Error::new(Code::Lost, "")),
     };
     let mut signals = signals()?;

@@ -19,9 +19,10 @@ use crate::address::accept_any;
 use crate::clients::Clients;
 use crate::error::{Code, Error, log};
 
-/// Visitors of TCP ports leave one in this many places free. Each briefly needs a second place for
-/// its client's connection, so none could be served if they took the last ones.
-const PLACES_PER_SPARE: usize = 16;
+/// Connections to the ports of `--listen` may not use the last 1/16 of the connection limit. To
+/// serve one of them, the tunnel client must open a further connection to this server, and that
+/// would be refused if they had used up the limit.
+const RESERVE_DIVISOR: usize = 16;
 
 pub(super) async fn run(flags: ServeOptions) -> Result<(), Error> {
     let ServeOptions { options, keys, .. } = flags;
@@ -124,7 +125,7 @@ impl Service for Server {
             return require_room(open < limit || clients.make_room(self.silence), limit);
         };
         let visitors = Arc::strong_count(&self.reversed) - 1;
-        let usable = limit - limit.div_ceil(PLACES_PER_SPARE);
+        let usable = limit - limit.div_ceil(RESERVE_DIVISOR);
         let max = self
             .reversed_max
             .min((usable + visitors).saturating_sub(open));

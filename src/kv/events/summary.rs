@@ -67,16 +67,16 @@ impl Summary {
         let touches: Vec<_> = std::mem::take(&mut self.touches).into_iter().collect();
         let mut lengths: Vec<_> = touches
             .windows(2)
-            .map(|it| common(&it[0].0, &it[1].0))
+            .map(|it| common_prefix_len(&it[0].0, &it[1].0))
             .collect();
         lengths.sort_unstable();
         let median = lengths[lengths.len() / 2];
-        for group in touches.chunk_by(|a, b| common(&a.0, &b.0) >= median) {
+        for group in touches.chunk_by(|a, b| common_prefix_len(&a.0, &b.0) >= median) {
             let (first, last) = (&group[0].0, &group[group.len() - 1].0);
             for (_, touch) in group {
                 let is_prefix = touch.is_prefix || group.len() > 1;
                 self.insert(
-                    first.slice(..common(first, last)),
+                    first.slice(..common_prefix_len(first, last)),
                     Touch {
                         is_prefix,
                         ..*touch
@@ -87,7 +87,7 @@ impl Summary {
     }
 }
 
-fn common(a: &[u8], b: &[u8]) -> usize {
+fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::disk::{self, CLUSTER, COMMITTED, Commit, FORMAT, LEDGER, NODE, PURGED, VOTE, Write};
 use super::error::{CorruptionLocation, OpenError};
-use super::link::LEDGER_VERSION;
+use super::handle::LEDGER_VERSION;
 use super::receipt::Receipt;
 use super::seal::{CHECKSUM_BYTES, UnsealError, seal, unseal};
 use super::sizes::Sizes;

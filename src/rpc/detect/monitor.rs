@@ -8,7 +8,7 @@ use aqueduct_net::Stream;
 use aqueduct_net::system_clock;
 
 use super::heartbeats::{HeartbeatsConfig, PeerEvent};
-use super::monitor_core::{Link, MonitorCore};
+use super::monitor_core::{MonitorCore, PeerStream};
 
 /// A thread that sends and monitors heartbeats. Both ends of a stream run one.
 ///
@@ -94,16 +94,16 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
     /// # Errors
     /// `Unsupported` if the stream is open and the peer accepts no datagrams.
     pub fn attach(&self, node: N, stream: &Stream) -> io::Result<()> {
-        let link = Link::new(stream)?;
-        self.shared.lock().core.attach(node, link);
+        let peer = PeerStream::new(stream)?;
+        self.shared.lock().core.attach(node, peer);
         Ok(())
     }
 
     /// Stops monitoring a node.
     pub fn detach(&self, node: &N) {
         // Dropping the last handle closes the stream, which must not happen under the lock.
-        let link = self.shared.lock().core.detach(node);
-        drop(link);
+        let peer = self.shared.lock().core.detach(node);
+        drop(peer);
     }
 
     /// Returns a node's suspicion level (`phi`), or `None` if it is not monitored.

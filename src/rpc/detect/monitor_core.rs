@@ -23,7 +23,7 @@ const DATAGRAMS_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct MonitorCore<N> {
     heartbeats: Heartbeats<N>,
-    links: BTreeMap<N, Link>,
+    peers: BTreeMap<N, PeerStream>,
     interval: Duration,
     incarnation: u64,
     next_beat: Time,
@@ -31,7 +31,7 @@ pub(super) struct MonitorCore<N> {
 
 /// The stream to a node, and the number of heartbeats sent on it.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct PeerStream {
     stream: Stream,
     beats: u64,
     /// Whether the stream was already closed when it was attached. If so, heartbeats still queued
@@ -52,21 +52,21 @@ impl<N: Ord + Clone> MonitorCore<N> {
         getrandom::fill(&mut incarnation).map_err(io::Error::other)?;
         Ok(MonitorCore {
             heartbeats: Heartbeats::new(config),
-            links: BTreeMap::new(),
+            peers: BTreeMap::new(),
             interval: config.interval.max(Duration::from_millis(1)),
             incarnation: u64::from_ne_bytes(incarnation),
             next_beat: Time::ZERO,
         })
     }
 
-    pub(super) fn attach(&mut self, node: N, link: Link) {
+    pub(super) fn attach(&mut self, node: N, peer: PeerStream) {
         self.heartbeats.watch(node.clone());
-        self.links.insert(node, link);
+        self.peers.insert(node, peer);
     }
 
-    pub(super) fn detach(&mut self, node: &N) -> Option<Link> {
+    pub(super) fn detach(&mut self, node: &N) -> Option<PeerStream> {
         self.heartbeats.forget(node);
-        self.links.remove(node)
+        self.peers.remove(node)
     }
 
     pub(super) fn level(&self, now: Time, node: &N) -> Option<f64> {
@@ -84,17 +84,17 @@ impl<N: Ord + Clone> MonitorCore<N> {
         if is_beat_due {
             self.next_beat = now + self.interval;
         }
-        for (node, link) in self.links.iter_mut().filter(|(_, link)| !link.has_ended) {
-            link.receive(now, node, &mut self.heartbeats);
+        for (node, peer) in self.peers.iter_mut().filter(|(_, peer)| !peer.has_ended) {
+            peer.receive(now, node, &mut self.heartbeats);
             if is_beat_due {
-                link.send_beat(self.interval, self.incarnation);
+                peer.send_beat(self.interval, self.incarnation);
             }
         }
         std::iter::from_fn(|| self.heartbeats.poll(now)).collect()
     }
 }
 
-impl Link {
+impl PeerStream {
     /// Clones the stream's handle for sending and receiving heartbeats.
     ///
     /// # Errors
@@ -110,7 +110,7 @@ impl Link {
         if !was_closed && len_max.is_none_or(|len_max| len_max < BEAT_BYTES) {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        Ok(Link {
+        Ok(PeerStream {
             stream: stream.try_clone()?,
             beats: 0,
             was_closed,

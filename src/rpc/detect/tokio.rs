@@ -8,7 +8,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::heartbeats::{HeartbeatsConfig, PeerEvent};
-use super::monitor_core::{Link, MonitorCore};
+use super::monitor_core::{MonitorCore, PeerStream};
 use crate::task_clock::TaskClock;
 
 /// A task that sends and monitors heartbeats. See [`crate::detect::Monitor`].
@@ -84,16 +84,16 @@ impl<N: Ord + Clone + Send + 'static> Monitor<N> {
     /// # Errors
     /// `Unsupported` if the stream is open and the peer accepts no datagrams.
     pub fn attach(&self, node: N, stream: &Stream) -> io::Result<()> {
-        let link = Link::new(stream.blocking())?;
-        self.shared.lock().attach(node, link);
+        let peer = PeerStream::new(stream.blocking())?;
+        self.shared.lock().attach(node, peer);
         Ok(())
     }
 
     /// Stops monitoring a node.
     pub fn detach(&self, node: &N) {
         // Dropping the last handle closes the stream, which must not happen under the lock.
-        let link = self.shared.lock().detach(node);
-        drop(link);
+        let peer = self.shared.lock().detach(node);
+        drop(peer);
     }
 
     /// Returns a node's suspicion level (`phi`), or `None` if it is not monitored.

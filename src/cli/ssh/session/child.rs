@@ -81,7 +81,8 @@ impl Forwarder {
         result
     }
 
-    /// Waits for the end of `child`, and stops whenever it does.
+    /// Waits until `child` exits, and forwards signals to it meanwhile. If job control suspends the
+    /// child, this process suspends itself too, and resumes the child when it is resumed.
     pub(super) fn wait_for(&self, child: u32) -> End {
         let child = Pid::from_raw(child.cast_signed());
         let signals = FORWARDED.into_iter().chain(STOPS).collect();

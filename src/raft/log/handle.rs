@@ -1,4 +1,4 @@
-//! [`LogLink`]: what the network layer needs from a node's log.
+//! [`LogHandle`]: what the network layer needs from a node's log.
 
 use std::collections::VecDeque;
 use std::panic::RefUnwindSafe;
@@ -22,7 +22,7 @@ pub(super) const LEDGER_VERSION: u16 = 1;
 type Saved = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// A handle to a log that does not keep its file open.
-pub(crate) trait LogLink: Send + Sync + RefUnwindSafe {
+pub(crate) trait LogHandle: Send + Sync + RefUnwindSafe {
     /// Returns the stored ledger (this node's records of the cluster's data directories), and where
     /// the log ended when it was opened.
     fn as_opened(&self) -> (Option<Ledger>, LogPosition);
@@ -80,24 +80,25 @@ impl Unflushed {
     }
 }
 
-struct Link<C: RaftTypeConfig> {
+struct WeakLog<C: RaftTypeConfig> {
     log: Weak<Shared<C>>,
     state: Arc<Mutex<State<C>>>,
 }
 
 impl<C: RaftTypeConfig> RedbLog<C> {
-    pub(crate) fn link(&self) -> Arc<dyn LogLink> {
-        Arc::new(Link {
+    /// Returns a handle that does not keep the file open.
+    pub(crate) fn weak_handle(&self) -> Arc<dyn LogHandle> {
+        Arc::new(WeakLog {
             log: Arc::downgrade(&self.shared),
             state: self.shared.state.clone(),
         })
     }
 }
 
-// A `Link` changes the log only under the log's lock, and never leaves it half updated.
-impl<C: RaftTypeConfig> RefUnwindSafe for Link<C> {}
+// A `WeakLog` changes the log only under the log's lock, and never leaves it half updated.
+impl<C: RaftTypeConfig> RefUnwindSafe for WeakLog<C> {}
 
-impl<C: RaftTypeConfig> LogLink for Link<C> {
+impl<C: RaftTypeConfig> LogHandle for WeakLog<C> {
     fn as_opened(&self) -> (Option<Ledger>, LogPosition) {
         let contents = &lock(&self.state).contents;
         (contents.ledger.clone(), contents.opened_at)
