@@ -31,14 +31,18 @@ struct Mirror {
 impl Service for Mirror {
     fn call(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
         if cx.method == HOLD {
-            self.seen.send("held".into()).unwrap();
-            self.released.lock().unwrap().recv().unwrap();
+            self.seen.send("held".into()).expect("the test waits");
+            self.released
+                .lock()
+                .expect("no panic")
+                .recv()
+                .expect("the test releases it");
         }
         Ok(Reply::Stream(Box::new(body)))
     }
 
     fn notify(&self, _: &CallCx, body: Bytes) {
-        self.seen.send(body).unwrap();
+        self.seen.send(body).expect("the test waits");
     }
 }
 
@@ -67,7 +71,7 @@ impl Host {
     }
 
     fn client(&self) -> RpcClient {
-        connect(self.address, Hello::default()).unwrap()
+        connect(self.address, Hello::default()).expect("the server listens")
     }
 
     fn pool(&self) -> Pool {
