@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use aqueduct::config::{Config, Keepalive};
 use aqueduct::connection::{ActiveOpen, Carrier, Connection, IcmpError, Linger, PassiveOpen};
+use aqueduct::drive::{Buffer, OneSocket, Received, Room, flush};
 use aqueduct::endpoint::Endpoint;
 use aqueduct::error::{CloseReason, ResetCode};
 use aqueduct::limits::{CHUNK_BYTES, DATAGRAM_BYTES_QUEUED_MAX};
@@ -17,7 +18,6 @@ use aqueduct::wire::{
     self, AckFields, Batch, ConnectionId, Flags, Kind, Meta, Offset, Opening, Options,
     PacketBuilder, PacketNumber, TruncatedNumber, Window, integrity,
 };
-use aqueduct_proto::internal::{Buffer, OneSocket, Received, Room, flush};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 
@@ -417,6 +417,7 @@ fn passive_open(window: u32) -> PassiveOpen {
         local_cid: ConnectionId::new(1).expect("not 0"),
         peer_cid: ConnectionId::new(2).expect("not 0"),
         local_first: PacketNumber::new(LOCAL_FIRST),
+        local_incarnation: 2,
         peer_first: PacketNumber::new(PEER_FIRST),
         window: Window::new(20_000),
         promised_window: Window::new(window),

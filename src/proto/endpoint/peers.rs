@@ -15,8 +15,9 @@ use std::time::Duration;
 use self::reports::Reports;
 use super::table::position;
 use super::{Endpoint, Handle, after, since};
-use crate::connection::{Absence, Connection, PathMetrics, PeerId};
+use crate::connection::{Absence, Connection, PeerId};
 use crate::crypto::PeerKey;
+use crate::handshake::PathMetrics;
 use crate::limits::{PATH_CACHE_LIFE, PATH_CACHE_MAX};
 use crate::recovery::{PacerLock, SharedPeer};
 use crate::time::Time;
@@ -350,7 +351,6 @@ impl Report {
 
 impl Endpoint {
     /// Lets later connections to one peer share a pacer, behind a lock from `new_lock`.
-    #[doc(hidden)]
     pub fn share_pacers(&mut self, new_lock: NewLock) {
         self.peers.new_lock = Some(new_lock);
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::EcnState;
 use crate::time::Time;
-use crate::wire::{Offset, PacketNumber, range_len};
+use crate::wire::{Clock, EcnCounts, Offset, PacketNumber, range_len};
 
 /// What a packet carried. This determines what its ACK confirms, and what to retransmit if it is
 /// lost.
@@ -73,10 +73,21 @@ impl SentPacket {
     }
 }
 
+/// What an ACK block reports besides its ranges.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct AckReport {
+    /// How long the peer has held the ACK of the largest packet.
+    pub delay: Duration,
+    /// The peer's ECN counts, if it has sent any.
+    pub counts: Option<EcnCounts>,
+    /// The peer's clock when the largest packet arrived.
+    pub arrival: Option<Clock>,
+}
+
 /// The effects of an ACK or a timeout on the stream.
 ///
-/// The caller drains and reuses this value. `acked`, `lost` and `lost_large` accumulate across
-/// calls, while the other fields are overwritten.
+/// The caller drains and reuses this value. `acked` and the losses accumulate across calls,
+/// while the other fields are overwritten.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     /// The contents of newly acknowledged packets, including those already declared lost.
@@ -86,6 +97,9 @@ pub(crate) struct Outcome {
     /// Lost packets on the current path that were larger than 1,200 bytes, excluding
     /// probes.
     pub lost_large: u32,
+    /// The same for packets larger than `DATAGRAM_FLOOR` and of at most 1,200 bytes. Their loss may
+    /// indicate an unusually small path MTU.
+    pub lost_above_floor: u8,
     /// How many ack-eliciting probes to send, regardless of the congestion window (RFC 9002
     /// s6.2.4).
     pub probes: u8,

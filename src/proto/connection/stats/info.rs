@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::connection::lifecycle::TcpState;
+use crate::connection::tcp_state::TcpState;
 use crate::recovery::EcnState;
 use crate::wire::Transport;
 
@@ -167,11 +167,14 @@ pub struct Info {
 
 /// The fields of [`Info`] that the simulator checks for every packet.
 #[derive(Clone, Copy, Debug, Default)]
-#[doc(hidden)]
 pub struct Load {
+    /// See [`Info::bytes_in_flight`].
     pub bytes_in_flight: u64,
+    /// See [`Info::cwnd`].
     pub cwnd: u64,
+    /// See [`Info::packets_sent`].
     pub packets_sent: u64,
+    /// See [`Info::path_mtu`].
     pub path_mtu: u16,
 }
 

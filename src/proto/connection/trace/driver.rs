@@ -11,8 +11,8 @@ use crate::trace::Tracer;
 /// Without the `trace` feature, these calls do nothing.
 #[cfg(not(feature = "trace"))]
 impl Connection {
+    /// Returns a tracer that is off.
     #[inline(always)]
-    #[doc(hidden)]
     pub fn open_trace(&mut self, _local: SocketAddr, _wall: fn() -> Option<Duration>) -> Tracer {
         Tracer::default()
     }
@@ -25,14 +25,11 @@ impl Connection {
 impl Connection {
     /// Starts recording trace events.
     ///
-    /// A driver takes the events each time that it has polled all transmits. If a batch from
-    /// [`Connection::poll_transmit`] fails to send, the driver must report that failure before it
-    /// takes the events.
-    ///
     /// ```
     /// # use aqueduct_proto as aqueduct;
     /// use aqueduct::config::Config;
     /// use aqueduct::connection::{ActiveOpen, Connection};
+    /// use aqueduct::drive::{OneSocket, Room, flush};
     /// use aqueduct::time::Time;
     /// use aqueduct::trace::{Event, Stage};
     /// use aqueduct::wire::{Batch, ConnectionId, Kind, PacketNumber};
@@ -47,7 +44,9 @@ impl Connection {
     /// };
     /// let mut connection = Connection::connect(Time::ZERO, open, Config::new().into(), 1);
     /// connection.start_trace(Time::ZERO);
-    /// connection.poll_transmit(Time::from_millis(1), &mut Batch::new()).expect("a SYN");
+    /// let mut batch = Batch::new();
+    /// let mut socket = OneSocket::new(&mut batch, |_, _| Room::Free);
+    /// let _ = flush(&mut connection, Time::from_millis(1), &mut socket);
     ///
     /// let records: Vec<_> = connection.take_trace().collect();
     /// let attempted = |event: &Event| matches!(event, Event::State { stage: Stage::Attempted, .. });
@@ -77,16 +76,15 @@ impl Connection {
     /// A driver calls this before the first input. `local` is this side's address, and `wall`
     /// returns the time since the Unix epoch, if the driver has a wall clock.
     pub fn open_trace(&mut self, local: SocketAddr, wall: fn() -> Option<Duration>) -> Tracer {
-        use crate::connection::handshake::Handshake;
         use crate::trace::{About, Role};
 
         let Some(traces) = self.config.traces().cloned() else {
             return Tracer::default();
         };
-        let is_client = matches!(self.handshake, Handshake::SynSent(_));
-        let (role, id) = match self.peer_cid().or_else(|| self.tls_peer_cid()) {
-            Some(client) if !is_client => (Role::Server, client),
-            _ => (Role::Client, self.local_cid),
+        let claimed = || Some(self.handshake.as_ref()?.tls_peer()?.cid);
+        let (role, id) = match self.peer_cid().or_else(claimed) {
+            Some(client) => (Role::Server, client),
+            None => (Role::Client, self.local_cid),
         };
         let about = About {
             role,
@@ -103,10 +101,9 @@ impl Connection {
         tracer
     }
 
-    /// Writes the events recorded since the last call, if `tracer` is active. A driver calls this
-    /// each time that it has polled all transmits.
+    /// Writes the events recorded since the last call, if `tracer` is active.
     #[inline]
-    pub fn write_trace(&mut self, tracer: &mut Tracer) {
+    pub(crate) fn write_trace(&mut self, tracer: &mut Tracer) {
         if !tracer.is_on() {
             return;
         }

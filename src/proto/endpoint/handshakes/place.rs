@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use super::pool::Member;
-use crate::connection::FragmentSet;
 use crate::endpoint::network::Network;
 use crate::endpoint::{Handle, after};
+use crate::handshake::FragmentSet;
 use crate::time::Time;
 
 /// In this time, a client retransmits at least three times.
@@ -52,9 +52,9 @@ pub(super) enum Stage {
 }
 
 impl Place {
-    pub(super) fn new(now: Time, stage: Stage, network: Network, is_fast: bool) -> Self {
+    pub(super) fn new(now: Time, network: Network, is_fast: bool) -> Self {
         Place {
-            stage,
+            stage: Stage::Waiting,
             since: now,
             network,
             is_fast,

@@ -1,0 +1,304 @@
+//! Measures the random loss of a path, which occurs at any sending rate.
+//!
+//! That loss persists when this flow slows down proves nothing, because congestion loss also
+//! persists when many flows share a policer, a very shallow buffer or a standing queue. Loss counts
+//! as random only on evidence that the path was not full:
+//!
+//! * The bottleneck has a buffer, and the loss occurs while that is empty. A short queue is not
+//!   enough, because CoDel drops from one, and several flows overflow one between two RTT samples.
+//!   Jitter looks like a short queue, so with a large window, the lowest recent RTT counts as empty.
+//! * Startup doubled a large window at that loss rate, and the delivery rate kept growing.
+//! * ACKs are lost at the same rate (`ack_loss`).
+//!
+//! The estimate is also limited by the loss in slow rounds, in which the flow sent less than the
+//! path usually delivers.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::ack_loss::AckLoss;
+use super::delay::Buffer;
+use super::heavy_loss::Round;
+use super::tally::{MEMORY_PACKETS, Tally};
+use crate::congestion::bbr::Rs;
+use crate::congestion::bbr::arithmetic::{float, whole};
+use crate::congestion::bbr::probe_bw::is_queued;
+use crate::congestion::{DATA_CENTER_RTT, LostPacket};
+use crate::time::Time;
+use crate::wire::PacketNumber;
+
+/// The estimate from an empty queue needs at least this many packets.
+const PACKETS_MIN: f64 = 32.0;
+/// The estimate remembers at least this many round trips.
+const MEMORY_ROUNDS: f64 = 4.0;
+/// Startup remembers only this many packets besides its latest round trip, because its first
+/// flights can overflow a shallow buffer.
+const STARTUP_MEMORY_PACKETS: f64 = 64.0;
+/// A round trip of Startup is ignored if it clearly lost more than this.
+const STARTUP_LOSS_MAX: f64 = 0.2;
+/// Flows that share a congested link do not reach a window of this many packets.
+const LARGE_WINDOW: f64 = 48.0;
+/// The upper limit on the estimated rate of random loss.
+const RANDOM_MAX: f64 = 0.3;
+/// A path counts as lossy from this rate of random loss.
+const LOSSY: f64 = 0.01;
+/// Random loss explains this multiple of its estimated rate, plus chance.
+const TOLERANCE: f64 = 1.1;
+/// A round trip is slow if its sending rate is below this fraction of the recent delivery rate.
+const SLOW: f64 = 0.95;
+/// The fraction of the recent history that is kept after each round trip.
+const KEPT: f64 = 0.875;
+/// The window is extended by this many bursts, up to a limit in bytes. One lost ACK covers several
+/// packets, and many bursts are longer than the mean.
+const ALLOWANCE_BURSTS: f64 = 6.0;
+const ALLOWANCE_MAX: f64 = 200_000.0;
+
+/// The state of BBR's model at the end of a round trip.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RoundEnd {
+    pub(super) now: Time,
+    pub(super) buffer: Option<Buffer>,
+    pub(super) min_rtt: Duration,
+    /// The connection's minimum RTT. The model's comes to include a standing queue.
+    pub(super) lowest_rtt: Duration,
+    pub(super) mtu: u64,
+    pub(super) is_startup: bool,
+    /// Whether the delivery rate has grown by 25%.
+    pub(super) has_grown: bool,
+}
+
+/// The estimate of random loss, and the loss history on which it rests.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(in crate::congestion::bbr) struct RandomLoss {
+    pub(super) acks: AckLoss,
+    round: Tally,
+    previous: Tally,
+    /// The last few round trips, except those that a bandwidth probe affected after Startup.
+    recent: Tally,
+    /// The duration of the round trips in `recent`, in seconds.
+    recent_time: f64,
+    /// The round trips that no bandwidth probe affected.
+    steady: Tally,
+    /// The steady round trips with an empty queue.
+    quiet: Tally,
+    /// The steady round trips in which the flow sent less than the path delivers.
+    slow: Tally,
+    /// The highest rate of random loss for which Startup gave evidence.
+    startup_rate: Option<f64>,
+    burst: Option<Burst>,
+    round_start: Option<Time>,
+    /// The highest smoothed RTT of this round trip.
+    peak: Duration,
+    /// The number of round trips whose losses a probe may still have caused.
+    probed_rounds: u8,
+    /// Whether the queue was too short to overflow in the last round trip.
+    was_low: bool,
+    /// Whether there was no queue at all.
+    was_empty: bool,
+    rate: f64,
+}
+
+/// The latest run of consecutive lost packets.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Burst {
+    last: PacketNumber,
+    bytes: f64,
+}
+
+impl RandomLoss {
+    /// Records a lost packet.
+    pub(super) fn on_lost(&mut self, packet: &LostPacket) {
+        let size = float(packet.size);
+        let burst = self.burst.filter(|it| it.last.next() == packet.number);
+        let before = burst.map_or(0.0, |it| it.bytes);
+        self.burst = Some(Burst {
+            last: packet.number,
+            bytes: before + size,
+        });
+        self.round.lost += size;
+        self.round.all += size;
+        self.round.squares += size * (2.0 * before + size);
+    }
+
+    /// Records an ACK. `is_probing` says whether the flow is sending more than its bandwidth.
+    pub(super) fn on_ack(&mut self, rs: &Rs, is_probing: bool) {
+        self.round.all += float(rs.newly_acked);
+        self.peak = self.peak.max(rs.srtt);
+        if is_probing {
+            self.probed_rounds = 2;
+        }
+    }
+
+    /// Adds the round trip that has just ended to the history, and updates the estimate.
+    pub(super) fn end_round(&mut self, end: RoundEnd) -> Round {
+        let round = std::mem::take(&mut self.round);
+        let previous = std::mem::replace(&mut self.previous, round);
+        let start = self.round_start.replace(end.now).unwrap_or(end.now);
+        let (time, mtu) = ((end.now - start).as_secs_f64(), float(end.mtu));
+        let peak = std::mem::take(&mut self.peak);
+        let is_low = |it: Buffer| peak <= it.floor + (it.ceiling - it.floor) / 2;
+        self.was_empty = !is_queued(peak, end.lowest_rtt);
+        self.was_low = end.buffer.is_some_and(is_low);
+        if end.is_startup && end.has_grown {
+            // The previous round trip cannot have filled the path if this one delivered more.
+            self.add_startup_round(previous, mtu);
+        } else if self.probed_rounds == 0 {
+            let is_at_floor = end.buffer.is_some_and(|it| peak <= it.floor);
+            let is_empty = self.was_empty || is_at_floor && round.all >= LARGE_WINDOW * mtu;
+            self.add_steady_round(round, time, mtu, is_empty);
+        }
+        // A probe's overflow has already lowered the long-term bound. If it stayed in this history,
+        // the random losses that follow would count as congestion, and lower the rate as well.
+        if end.is_startup || self.probed_rounds == 0 {
+            self.recent = self.recent.blend(KEPT, round);
+            self.recent_time = self.recent_time * KEPT + time;
+        }
+        self.probed_rounds = self.probed_rounds.saturating_sub(1);
+        self.acks.compare(&self.steady, round.all / mtu);
+        self.rate = self.estimate(&end);
+        Round {
+            packets: whole((round.all / mtu).ceil()),
+            loss: round.rate(),
+            random_loss: self.rate.max(self.acks.evidence()),
+            has_queue: !self.was_empty,
+        }
+    }
+
+    fn add_startup_round(&mut self, round: Tally, mtu: f64) {
+        if !round.is_within(STARTUP_LOSS_MAX.max(self.acks.rate())) {
+            return;
+        }
+        self.slow.add(round, STARTUP_MEMORY_PACKETS * mtu);
+        let could_be_random = |it: &Tally| {
+            it.rate() <= RANDOM_MAX || self.loses_acks() && it.is_within(self.acks.rate())
+        };
+        let seen = Some(self.slow).filter(could_be_random).unwrap_or_default();
+        self.steady = seen;
+        if self.was_empty {
+            self.quiet = seen;
+        }
+        if round.all >= LARGE_WINDOW * mtu {
+            let most = seen.rate_at_most(seen.burst().max(mtu));
+            let rate = most.min(1.2 * seen.rate());
+            self.startup_rate = Some(self.startup_rate.map_or(rate, |it| it.min(rate)));
+        }
+    }
+
+    fn add_steady_round(&mut self, round: Tally, time: f64, mtu: f64, is_empty: bool) {
+        let memory = (MEMORY_PACKETS * mtu).max(MEMORY_ROUNDS * round.all);
+        self.steady.add(round, memory);
+        if self.was_low && is_empty {
+            self.quiet.add(round, memory);
+        }
+        let delivered = self.recent.all - self.recent.lost;
+        if round.all * self.recent_time < SLOW * delivered * time {
+            self.slow.add(round, memory / 2.0);
+        }
+    }
+
+    fn estimate(&self, end: &RoundEnd) -> f64 {
+        let evidence = self.startup_rate.unwrap_or(0.0).max(self.acks.evidence());
+        // On a very short path, that evidence does not count. Senders that start together overflow
+        // a switch without raising the RTT (incast), which looks like random loss.
+        let without_queue = match end.min_rtt < DATA_CENTER_RTT {
+            true => 0.0,
+            false => self.steady.rate().min(evidence),
+        };
+        let mtu = float(end.mtu);
+        let is_usable = self.quiet.all >= PACKETS_MIN * mtu && self.quiet.is_within(RANDOM_MAX);
+        let rate = match is_usable && end.buffer.is_some() {
+            true => self.quiet.rate().max(without_queue),
+            false => without_queue,
+        };
+        let burst = self.steady.burst().max(mtu);
+        let limits = [self.slow, self.steady].map(|it| it.rate_at_most(burst));
+        limits.into_iter().fold(rate.min(RANDOM_MAX), f64::min)
+    }
+
+    /// Returns the estimated rate of random loss in thousandths, or 0 without evidence that any
+    /// loss is random.
+    pub(in crate::congestion::bbr) fn per_mille(&self) -> u64 {
+        whole(self.rate * 1_000.0)
+    }
+
+    /// Returns whether random loss is so frequent that BBR's fixed thresholds
+    /// would mistake it for congestion.
+    pub(in crate::congestion::bbr) fn is_lossy(&self) -> bool {
+        self.rate >= LOSSY
+    }
+
+    /// Returns whether lost ACKs suggest that the path is lossy.
+    pub(super) fn loses_acks(&self) -> bool {
+        self.acks.evidence() >= LOSSY
+    }
+
+    /// Returns whether the path clearly loses packets for another reason than random loss.
+    pub(super) fn is_congested(&self) -> bool {
+        !self.is_lossy() && !self.steady.is_within(LOSSY)
+    }
+
+    /// Returns whether the path loses packets at random, and its queue was too short to overflow
+    /// in the last round trip.
+    pub(in crate::congestion::bbr) fn cannot_overflow(&self) -> bool {
+        self.was_low && self.is_lossy()
+    }
+
+    /// Returns whether random loss explains the losses of the last few round trips.
+    pub(in crate::congestion::bbr) fn explains_recent(&self) -> bool {
+        let recent = self.recent.blend(1.0, self.round);
+        (self.is_lossy() || self.was_low) && recent.is_within(TOLERANCE * self.rate)
+    }
+
+    /// Returns whether random loss explains that `lost` of the latest `all` bytes were lost.
+    pub(in crate::congestion::bbr) fn explains(&self, lost: u64, all: u64) -> bool {
+        self.is_lossy() && self.latest(lost, all).is_within(TOLERANCE * self.rate)
+    }
+
+    /// Returns whether losing `lost` of the latest `all` bytes is in line with the earlier round
+    /// trips of Startup.
+    pub(in crate::congestion::bbr) fn explains_in_startup(
+        &self,
+        lost: u64,
+        all: u64,
+        mtu: u64,
+    ) -> bool {
+        let latest = self.latest(lost, all);
+        let rate = self.slow.rate_at_most(latest.burst().max(float(mtu)));
+        let rate = rate.max(self.acks.evidence());
+        latest.is_within(rate.min(RANDOM_MAX)) && self.recent.is_within(RANDOM_MAX)
+    }
+
+    fn latest(&self, lost: u64, all: u64) -> Tally {
+        let burst = self.previous.blend(1.0, self.round).burst();
+        Tally {
+            lost: float(lost),
+            all: float(all),
+            squares: float(lost) * burst,
+            ..Tally::default()
+        }
+    }
+
+    /// Returns the rate at which the sample's packets passed the bottleneck, including those that
+    /// were lost at random. Sending at the delivery rate would leave their share of the path idle.
+    ///
+    /// `max_bw` keeps the luckiest sample, so one standard deviation of the loss is not added.
+    pub(super) fn gross_rate(&self, rs: &Rs) -> Option<u64> {
+        let delivered = float(rs.delivered.max(1));
+        let deviation = (self.rate * self.steady.burst() / delivered).sqrt();
+        let missed = (self.rate - deviation).max(0.0);
+        let random = (float(rs.lost) / delivered).min(missed / (1.0 - missed));
+        let rate = rs.rate?;
+        Some(rate.saturating_add(whole(float(rate) * random)))
+    }
+
+    /// Returns the extra window in bytes that outlasts a burst of lost packets or lost ACKs. A
+    /// burst that takes the whole window would leave the flow to its probe timer.
+    pub(super) fn burst_allowance(&self, mtu: u64) -> u64 {
+        if !self.is_lossy() {
+            return 0;
+        }
+        let beyond_one = (self.steady.burst() - float(mtu)).max(0.0);
+        whole((ALLOWANCE_BURSTS * beyond_one).min(ALLOWANCE_MAX))
+    }
+}
