@@ -12,6 +12,7 @@ mod pool;
 mod runtime;
 mod server;
 mod service;
+mod threads;
 
 pub use body::{BodyReader, BodyWriter};
 pub use client::RpcClient;

@@ -44,3 +44,4 @@ pub(super) use cancellation::Cancellation;
 pub use client::RpcClient;
 pub use pool::Pool;
 pub use server::{CallCx, Reply, RpcServer, Service};
+pub(super) use spawn::SpawnWorker;

@@ -10,7 +10,7 @@ use aqueduct::msg::{
     BodyReader, CallCx, CallOptions, Class, ClientConfig, Hello, Pool, PoolConfig, Reply,
     RpcClient, RpcServer, ServerConfig, Service, Status,
 };
-use aqueduct::{Config, Endpoint};
+use aqueduct::{Config, Endpoint, Listener, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, with_watchdog};
 use bytes::Bytes;
 use tokio::runtime::{Builder, Handle};
@@ -232,5 +232,30 @@ fn a_thousand_connections_need_no_threads_of_their_own() {
         // This includes the threads of the other tests.
         let threads = std::fs::read_dir("/proc/self/task").unwrap().count();
         assert!(threads < clients.len(), "{threads} threads");
+    });
+}
+
+/// The transport's threads block all signals, and a handler's child process would inherit that.
+#[cfg(target_os = "linux")]
+#[test]
+fn handlers_and_callbacks_have_the_signal_mask_of_the_application() {
+    fn blocked_signals() -> Bytes {
+        let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+        let line = status.lines().find(|line| line.starts_with("SigBlk"));
+        line.unwrap().to_owned().into()
+    }
+
+    with_watchdog(|| {
+        let handler = |_: &CallCx, _| Ok(blocked_signals());
+        let server = RpcServer::new(Hello::default(), ServerConfig::default(), handler);
+        let listener = Listener::bind(LOOPBACK).unwrap();
+        let stream = Stream::connect(listener.local_addr().unwrap()).unwrap();
+        server.serve_stream(listener.accept().unwrap().0).unwrap();
+        let client = RpcClient::over(stream, Hello::default(), ClientConfig::default()).unwrap();
+        let (report, masks) = mpsc::channel();
+        let done = move |result| report.send((result, blocked_signals())).unwrap();
+        client.call_then(1, Bytes::new(), &CallOptions::default(), done);
+        let own = blocked_signals();
+        assert_eq!(masks.recv().unwrap(), (Ok(own.clone()), own));
     });
 }

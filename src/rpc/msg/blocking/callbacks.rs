@@ -6,8 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::runtime::Runtime;
-
-type Callback = Box<dyn FnOnce() + Send>;
+use super::threads::Work;
 
 /// A queue of callbacks, which occupies a worker thread only while it has work. Clones share it.
 #[derive(Clone, Default)]
@@ -15,20 +14,20 @@ pub(super) struct Callbacks(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    queue: VecDeque<Callback>,
+    queue: VecDeque<Work>,
     has_worker: bool,
 }
 
 impl Callbacks {
     /// Runs `callback` on a worker thread of `runtime`, after the earlier ones.
-    pub(super) fn push(&self, runtime: &Runtime, callback: Callback) {
+    pub(super) fn push(&self, runtime: &Runtime, callback: Work) {
         let mut state = self.lock();
         state.queue.push_back(callback);
         let had_worker = std::mem::replace(&mut state.has_worker, true);
         drop(state);
         if !had_worker {
             let callbacks = self.clone();
-            runtime.spawn_blocking(move || callbacks.run());
+            runtime.run_on_worker(Box::new(move || callbacks.run()));
         }
     }
 
@@ -40,7 +39,7 @@ impl Callbacks {
     }
 
     /// Returns the next callback. If there is none, the caller is no longer the queue's worker.
-    fn next(&self) -> Option<Callback> {
+    fn next(&self) -> Option<Work> {
         let mut state = self.lock();
         let next = state.queue.pop_front();
         state.has_worker = next.is_some();

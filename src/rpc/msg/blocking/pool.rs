@@ -11,6 +11,7 @@ use aqueduct_net::Stream;
 use aqueduct_proto::Config;
 use bytes::Bytes;
 use futures_util::FutureExt;
+use tokio::sync::oneshot;
 
 use super::callbacks::Callbacks;
 use super::client::RpcClient;
@@ -85,24 +86,26 @@ impl Pool {
         hello: Hello,
         config: PoolConfig,
     ) -> Self {
-        let connect = Arc::new(connect);
-        let connect_on_thread = Box::new(move |class| {
-            let connect = connect.clone();
-            let opening = async move {
-                let opened = tokio::task::spawn_blocking(move || connect(class)).await;
-                let stream = opened.map_err(|_| io::Error::other("connecting panicked"))??;
-                aqueduct_net::tokio::Stream::from_std(stream)
+        let runtime = Arc::new(LazyRuntime::new(Purpose::Clients));
+        let (connect, workers) = (Arc::new(connect), runtime.clone());
+        let connect_on_worker = Box::new(move |class| {
+            let (connect, (done, opened)) = (connect.clone(), oneshot::channel());
+            let work = Box::new(move || drop(done.send(connect(class))));
+            workers.running().run_on_worker(work);
+            let opening = async {
+                let panicked = |_| io::Error::other("connecting panicked");
+                aqueduct_net::tokio::Stream::from_std(opened.await.map_err(panicked)??)
             };
             opening.boxed()
         });
         Pool {
             inner: asynchronous::Pool::with_spawn(
-                connect_on_thread,
+                connect_on_worker,
                 hello,
                 config,
                 eager_task::spawn,
             ),
-            runtime: Arc::new(LazyRuntime::new(Purpose::Clients)),
+            runtime,
             callbacks: Arc::default(),
         }
     }

@@ -15,6 +15,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::coop::unconstrained;
 
+use super::threads::{Threads, Work};
 use crate::msg::error::RpcError;
 
 /// How often a runtime without handles checks whether its tasks have ended.
@@ -27,6 +28,7 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug)]
 pub(super) struct Runtime {
     handle: Handle,
+    workers: Arc<Threads>,
     /// Dropping the last clone tells the thread that no handle is left.
     _in_use: Arc<oneshot::Sender<()>>,
 }
@@ -47,20 +49,23 @@ impl Runtime {
     }
 
     fn start(purpose: Purpose) -> io::Result<Runtime> {
-        let (in_use, unused) = oneshot::channel();
-        let (started, handle) = mpsc::channel();
+        let (started, result) = mpsc::channel();
         let thread = thread::Builder::new().name("aqueduct-msg-driver".to_owned());
-        thread.spawn(move || match build(purpose) {
+        thread.spawn(move || match purpose.builder().build() {
             Ok(runtime) => {
-                let _ = started.send(Ok(runtime.handle().clone()));
+                let (in_use, unused) = oneshot::channel();
+                let workers = Threads::new(runtime.handle().clone(), purpose.workers_max());
+                let _ = started.send(Ok(Runtime {
+                    handle: runtime.handle().clone(),
+                    workers: workers.clone(),
+                    _in_use: Arc::new(in_use),
+                }));
                 runtime.block_on(wait_for_tasks(unused));
+                workers.stop();
             }
             Err(error) => drop(started.send(Err(error))),
         })?;
-        Ok(Runtime {
-            handle: handle.recv().map_err(io::Error::other)??,
-            _in_use: Arc::new(in_use),
-        })
+        result.recv().map_err(io::Error::other)?
     }
 
     /// Calls `act`, whose tasks, timers and clock are then those of this runtime.
@@ -75,8 +80,8 @@ impl Runtime {
     }
 
     /// Runs `work` on a worker thread.
-    pub(super) fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
-        self.handle.spawn_blocking(work);
+    pub(super) fn run_on_worker(&self, work: Work) {
+        self.workers.run(work);
     }
 }
 
@@ -90,17 +95,25 @@ pub(super) enum Purpose {
     },
 }
 
-fn build(purpose: Purpose) -> io::Result<tokio::runtime::Runtime> {
-    let mut builder = Builder::new_current_thread();
-    builder.enable_time().thread_name("aqueduct-msg-worker");
-    // The transport drives its own sockets. But a library that a handler calls may find this runtime,
-    // so a server's has a reactor, and one thread more than its handlers can occupy.
-    if let Purpose::Server { handlers } = purpose {
+impl Purpose {
+    fn builder(self) -> Builder {
+        let mut builder = Builder::new_current_thread();
+        builder.enable_time();
+        // The transport drives its own sockets, and a reactor costs descriptors. But a library that
+        // a handler calls may find this runtime, and open sockets in it.
+        if let Purpose::Server { .. } = self {
+            builder.enable_io();
+        }
         builder
-            .enable_io()
-            .max_blocking_threads(handlers.saturating_add(1));
     }
-    builder.build()
+
+    fn workers_max(self) -> usize {
+        match self {
+            // Each client, and each connection attempt of a pool, occupies at most one.
+            Purpose::Clients => usize::MAX,
+            Purpose::Server { handlers } => handlers,
+        }
+    }
 }
 
 /// Waits until no handle and no task of the current runtime is left.
@@ -128,6 +141,11 @@ impl LazyRuntime {
         self.started.get()
     }
 
+    /// Returns the runtime to code that one of its tasks has caused to run.
+    pub(super) fn running(&self) -> &Runtime {
+        self.get().expect("the runtime has started")
+    }
+
     pub(super) fn get_or_start(&self) -> io::Result<&Runtime> {
         if let Some(runtime) = self.get() {
             return Ok(runtime);
@@ -138,7 +156,7 @@ impl LazyRuntime {
 }
 
 /// Polls `future` until it completes, and parks the thread in between.
-pub(super) fn park_until_ready<T>(future: impl Future<Output = T>) -> T {
+fn park_until_ready<T>(future: impl Future<Output = T>) -> T {
     // The caller may be a task of another runtime. It cannot yield here, so its budget would never
     // be refilled.
     let mut future = pin!(unconstrained(future));

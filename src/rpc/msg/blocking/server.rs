@@ -7,16 +7,15 @@ use std::time::Duration;
 
 use aqueduct_net::{Listener, Stream};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 
 use super::eager_task;
-use super::runtime::{LazyRuntime, Purpose, park_until_ready};
+use super::runtime::{LazyRuntime, Purpose};
 use super::service::{CallCx, FnService, OnWorkerThread, Service};
 use crate::msg::error::Status;
 use crate::msg::hello::Hello;
 use crate::msg::reply_cache::AtMostOnceConfig;
 use crate::msg::server_config::ServerConfig;
-use crate::msg::tokio as asynchronous;
+use crate::msg::tokio::{self as asynchronous, SpawnWorker};
 
 /// A blocking RPC server. Dropping it closes its connections.
 pub struct RpcServer {
@@ -56,12 +55,13 @@ impl RpcServer {
             service,
             runtime: runtime.clone(),
         };
+        let spawn_worker = on_worker_thread(runtime.clone());
         let inner = asynchronous::RpcServer::with_spawn(
             hello,
             config,
             service,
             eager_task::spawn,
-            spawn_on_thread,
+            spawn_worker,
         );
         RpcServer { inner, runtime }
     }
@@ -149,9 +149,13 @@ impl RpcServer {
     }
 }
 
-/// Gives a worker a thread of the current runtime, on which its handlers may block.
-fn spawn_on_thread(worker: BoxFuture<'static, ()>) {
-    tokio::task::spawn_blocking(|| park_until_ready(worker));
+/// Returns a function that gives a worker a thread, on which its handlers may block.
+fn on_worker_thread(runtime: Arc<LazyRuntime>) -> SpawnWorker {
+    Box::new(move |worker| {
+        let own = runtime.running().clone();
+        let work = Box::new(move || own.block_on(worker));
+        runtime.running().run_on_worker(work);
+    })
 }
 
 impl fmt::Debug for RpcServer {

@@ -119,8 +119,7 @@ impl<S: Service> asynchronous::Service for OnWorkerThread<S> {
         cx: asynchronous::CallCx,
         body: asynchronous::BodyReader,
     ) -> Result<asynchronous::Reply, Status> {
-        let runtime = self.runtime.get().expect("the runtime has read this call");
-        let body = BodyReader::new(body, runtime.clone());
+        let body = BodyReader::new(body, self.runtime.running().clone());
         Ok(match self.service.call(&CallCx::new(cx), body)? {
             Reply::Whole(body) => asynchronous::Reply::Whole(body),
             Reply::Stream(body) => asynchronous::Reply::stream(BlockingRead(body)),

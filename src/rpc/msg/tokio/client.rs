@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::body::{BodyReader, BodyWriter};
 use super::connection::{CloseOnDrop, Connection};
 use super::driver;
-use super::spawn::{Spawn, as_task};
+use super::spawn::{SpawnDriver, as_task};
 use crate::detect::Evidence;
 use crate::msg::calls::Done;
 use crate::msg::client_config::{CallOptions, ClientConfig, check_hello};
@@ -105,7 +105,7 @@ impl RpcClient {
         stream: Stream,
         hello: Hello,
         config: ClientConfig,
-        spawn: Spawn,
+        spawn: SpawnDriver,
     ) -> Result<Self, RpcError> {
         let transport = stream.blocking().try_clone();
         let transport = transport.map_err(|error| not_sent(&error))?;
@@ -135,7 +135,7 @@ impl RpcClient {
         transport: Option<aqueduct_net::Stream>,
         hello: Hello,
         config: ClientConfig,
-        spawn: Spawn,
+        spawn: SpawnDriver,
     ) -> Result<Self, RpcError> {
         check_hello(&hello)?;
         let begin = |now: Time| config.session(now, hello);

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::connection::Connection;
-use super::spawn::Spawn;
+use super::spawn::SpawnDriver;
 
 /// The size of a read from the stream.
 const READ_BYTES: usize = 64 << 10;
@@ -33,7 +33,7 @@ pub(super) fn start(
     connection: Connection,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     write_timeout: Duration,
-    spawn: Spawn,
+    spawn: SpawnDriver,
 ) -> Arc<Connection> {
     let connection = Arc::new(connection);
     spawn(Box::pin(Driver::new(connection.clone(), io, write_timeout)));

@@ -20,7 +20,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
 use super::client::RpcClient;
-use super::spawn::{Spawn, as_task};
+use super::spawn::{SpawnDriver, as_task};
 use crate::discovery::tokio::Resolve;
 use crate::msg::client_config::{CallOptions, ClientConfig};
 use crate::msg::error::RpcError;
@@ -84,7 +84,7 @@ pub struct Pool {
 
 struct Shared {
     connect: Connect,
-    spawn_driver: Spawn,
+    spawn_driver: SpawnDriver,
     hello: Hello,
     config: PoolConfig,
     clock: TaskClock,
@@ -135,7 +135,7 @@ impl Pool {
         connect: Connect,
         hello: Hello,
         config: PoolConfig,
-        spawn_driver: Spawn,
+        spawn_driver: SpawnDriver,
     ) -> Self {
         hello.assert_valid();
         let shared = Shared {

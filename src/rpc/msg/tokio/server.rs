@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::connection::{Connection, Handler};
 use super::driver;
-use super::spawn::{Spawn, as_task};
+use super::spawn::{SpawnDriver, SpawnWorker, as_task};
 use super::workers::Workers;
 use crate::msg::backlog::Backlog;
 use crate::msg::error::Status;
@@ -37,7 +37,7 @@ pub struct RpcServer {
     config: ServerConfig,
     handlers: Arc<Handlers>,
     workers: Arc<Workers<Job>>,
-    spawn_driver: Spawn,
+    spawn_driver: SpawnDriver,
     connections: Mutex<Connections>,
     /// Each connection holds a clone, so the reference count says how many exist.
     counter: Arc<()>,
@@ -83,7 +83,7 @@ impl RpcServer {
     /// # Panics
     /// If `hello` is invalid. See [`Hello::is_valid`].
     pub fn with_service(hello: Hello, config: ServerConfig, service: impl Service) -> Self {
-        RpcServer::with_spawn(hello, config, service, as_task, as_task)
+        RpcServer::with_spawn(hello, config, service, as_task, Box::new(as_task))
     }
 
     /// Like [`RpcServer::with_service`], but the caller decides where drivers and handlers run.
@@ -91,8 +91,8 @@ impl RpcServer {
         hello: Hello,
         config: ServerConfig,
         service: impl Service,
-        spawn_driver: Spawn,
-        spawn_worker: Spawn,
+        spawn_driver: SpawnDriver,
+        spawn_worker: SpawnWorker,
     ) -> Self {
         hello.assert_valid();
         RpcServer {

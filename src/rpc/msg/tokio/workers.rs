@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::FutureExt;
 
-use super::spawn::Spawn;
+use super::spawn::SpawnWorker;
 use crate::msg::scheduler::Scheduler;
 
 /// A unit of work for a worker.
@@ -16,8 +16,7 @@ pub(super) trait Job: Send + 'static {
 /// Limits the number of jobs that run concurrently.
 pub(super) struct Workers<J> {
     state: Mutex<State<J>>,
-    /// Starts a worker, which is a future that runs jobs until none is ready.
-    spawn: Spawn,
+    spawn: SpawnWorker,
 }
 
 struct State<J> {
@@ -26,7 +25,7 @@ struct State<J> {
 }
 
 impl<J: Job> Workers<J> {
-    pub(super) fn new(running_max: usize, waiting_max: usize, spawn: Spawn) -> Arc<Self> {
+    pub(super) fn new(running_max: usize, waiting_max: usize, spawn: SpawnWorker) -> Arc<Self> {
         let state = State {
             scheduler: Scheduler::new(running_max, waiting_max),
             has_stopped: false,
@@ -145,7 +144,7 @@ mod tests {
 
     #[test]
     fn jobs_beyond_the_queue_limit_are_rejected() {
-        let workers = Workers::new(3, 3, on_thread);
+        let workers = Workers::new(3, 3, Box::new(on_thread));
         let (release, released) = mpsc::channel::<()>();
         let released = Arc::new(Mutex::new(released));
         let (sender, began) = mpsc::channel();
@@ -171,7 +170,7 @@ mod tests {
 
     #[test]
     fn worker_survives_a_panicking_job() {
-        let workers = Workers::new(1, 10, on_thread);
+        let workers = Workers::new(1, 10, Box::new(on_thread));
         let (sender, receiver) = mpsc::channel();
         for number in 0..5 {
             let sender = sender.clone();
