@@ -1,6 +1,10 @@
 //! Items for the other crates of this project. They are not part of the public API.
 
+pub use crate::answer::Change;
+pub use crate::clock::{ExpiryId, LeaseClock, NotHeld, Renewal};
+pub use crate::lease::LeaseView;
 pub use crate::snapshot::{read_snapshot, write_snapshot};
+pub use crate::state::Applied;
 use crate::{KvClient, NodeConfig};
 
 /// Returns a node's reason for not serving the client's latest call that ended in
@@ -16,5 +20,5 @@ pub fn limit_connections(config: &mut NodeConfig, connections: usize) {
 
 /// Makes a node reach a member at this address, without changing the stored one.
 pub fn override_address(node: &crate::KvNode, id: u64, address: String) {
-    node.shared.net.override_address(id, Some(address));
+    node.shared.local.net.override_address(id, Some(address));
 }

@@ -7,9 +7,10 @@ use openraft::error::RaftError;
 use tokio::sync::MappedMutexGuard;
 use tokio::time::{sleep, timeout};
 
-use super::{Boxed, Running};
+use super::Running;
 use crate::local::{Leader, Members, Term, Unserved};
 use crate::node::error::{NodeError, RequestError};
+use crate::node::runtime::Boxed;
 use crate::node::state::State;
 
 /// The largest encoded command.
@@ -55,7 +56,7 @@ impl Running {
     }
 
     pub(in crate::node) fn write(&self, command: Bytes) -> Served<'_, Bytes> {
-        Box::pin(async move {
+        self.runtime.enter(async move {
             let (bytes, raft) = (command.len(), &self.local.raft);
             if bytes > COMMAND_BYTES_MAX {
                 let why =
@@ -97,9 +98,10 @@ impl Running {
 
     /// Locks the state once it includes every write that has completed.
     pub(in crate::node) fn current_state(&self) -> Served<'_, MappedMutexGuard<'_, State>> {
-        Box::pin(self.state_after(async {
+        self.runtime.enter(self.state_after(async {
             self.check_leading()?;
-            self.reads
+            self.local
+                .reads
                 .linearizable()
                 .await
                 .map_err(|error| match error {
@@ -110,7 +112,7 @@ impl Running {
     }
 
     pub(in crate::node) fn local_state(&self) -> Served<'_, MappedMutexGuard<'_, State>> {
-        Box::pin(self.state_after(async {
+        self.runtime.enter(self.state_after(async {
             self.check_running()?;
             let why = "this node is not a member; it was removed, or has not joined yet";
             match self.local.is_member() {
@@ -133,7 +135,7 @@ impl Running {
     }
 
     pub(in crate::node) fn change_members(&self, change: Members) -> Served<'_, ()> {
-        Box::pin(async move {
+        self.runtime.enter(async move {
             self.check_running()?;
             if let Members::AddLearner { id, addr } | Members::SetAddress { id, addr } = &change {
                 self.config
@@ -144,11 +146,6 @@ impl Running {
             let changed = timeout(limit, self.local.change_members(change, limit)).await;
             changed.map_err(|_| timed_out())?.map_err(RequestError::of)
         })
-    }
-
-    fn leader(&self) -> Option<Leader> {
-        let leader = Leader::of(&self.local.raft.server_metrics().borrow());
-        leader.filter(|_| !*self.local.is_partitioned.borrow())
     }
 
     /// Completes when the leader may have changed since this call, or Raft has stopped. The future
@@ -168,17 +165,19 @@ impl Running {
 
     pub(in crate::node) fn status(&self) -> Result<NodeStatus, RequestError> {
         self.check_running()?;
-        let (local, leader, members) = (&self.local, self.leader(), self.local.members());
+        let (local, leader, members) = (
+            &self.local,
+            self.local.reachable_leader(),
+            self.local.members(),
+        );
         let data = local.raft.data_metrics().borrow().clone();
-        // A follower that has a leader contacts no other node, so its peer health is outdated.
-        let is_calling = leader.as_ref().is_none_or(|it| it.id == local.id);
         let peers = members.nodes().map(|(id, _)| id).chain(
             self.config
                 .members
                 .keys()
                 .filter(|_| data.last_log.is_none()),
         );
-        let problem = |id: &u64| Some((*id, local.net.peer_health(id)?.problem?));
+        let problem = |id: &u64| Some((*id, local.current_health(*id)?.problem?));
         let known_at = members.get_node(&local.id).map(|it| &it.addr);
         let misplaced = known_at
             .filter(|it| leader.is_none() && **it != self.config.members[&local.id])
@@ -197,11 +196,7 @@ impl Running {
             voters: members.voter_ids().collect(),
             applied_index: data.last_applied.map_or(0, |id| id.index),
             purged_index: data.purged.map_or(0, |id| id.index),
-            problems: peers
-                .filter(|_| is_calling)
-                .filter_map(problem)
-                .chain(misplaced)
-                .collect(),
+            problems: peers.filter_map(problem).chain(misplaced).collect(),
         })
     }
 }
