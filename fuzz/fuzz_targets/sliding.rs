@@ -39,7 +39,7 @@ fn content(start: u64, len: u64) -> Vec<u8> {
 libfuzzer_sys::fuzz_target!(|steps: Vec<Step<'_>>| {
     let (mut stream, mut decoder) = (Assembler::new(), SlidingDecoder::default());
     let mut is_genuine = true;
-    stream.keep_history(true);
+    stream.keep_history(48 << 10);
     for step in steps.into_iter().take(64) {
         let next = stream.rcv_nxt().get();
         match step {

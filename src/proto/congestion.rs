@@ -31,6 +31,7 @@ use crate::wire::PacketNumber;
 pub use algorithm::Algorithm;
 pub use auto::Auto;
 pub use bbr::Bbr;
+pub(crate) use bbr::SavedWindow;
 pub(crate) use bbr::arithmetic::{float, whole};
 pub use choice::{Congestion, Custom, Setup};
 pub use cubic::Cubic;

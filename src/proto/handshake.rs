@@ -310,11 +310,12 @@ impl Handshake {
         if let Some(rendezvous) = &mut self.rendezvous {
             rendezvous.on_established(peer.cid);
         }
-        let cached_loss = self.cached_path.take().and_then(|it| it.loss_for(peer.rtt));
+        let cached = self.cached_path.take();
         cx.actions.push(Action::Establish(Established {
             peer,
             keys,
-            cached_loss,
+            cached_loss: cached.as_ref().and_then(|it| it.loss_for(peer.rtt)),
+            saved_window: cached.and_then(|it| it.window_for(cx.now, peer.rtt)),
         }));
     }
 

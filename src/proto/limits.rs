@@ -108,12 +108,14 @@ pub const FAST_HANDSHAKES_MAX: usize = 64;
 pub const PATH_CACHE_MAX: usize = 1_024;
 /// How long a peer's RTT and loss are remembered after their last update.
 pub const PATH_CACHE_LIFE: Duration = Duration::from_secs(120);
-/// The most stream bytes that one FEC block covers. A receiver retains this many bytes after they
-/// are read, for decoding.
-pub const REPAIR_BLOCK_BYTES_MAX: usize = 48 << 10;
-/// The most recovery symbols of one FEC block. Each symbol has 64 bytes.
-pub const REPAIR_SYMBOLS_MAX: usize = 512;
-/// The most FEC blocks that one connection decodes per second. Each takes about 1 ms of CPU time.
+/// The largest congestion window that a connection takes over from an earlier one, in bytes.
+pub const RESUMED_WINDOW_MAX: u64 = 256 << 10;
+/// The most stream bytes that one FEC block covers.
+pub const REPAIR_BLOCK_BYTES_MAX: usize = 32 << 20;
+/// The most bytes that a receiver retains after they are read, to decode FEC blocks.
+pub const REPAIR_HISTORY_BYTES_MAX: usize = 1 << 20;
+/// The most FEC blocks that one connection decodes per second. Each takes up to about 1 ms of CPU
+/// time. A long block counts once more for each 2 MiB.
 pub const REPAIR_DECODES_PER_SECOND: u32 = 100;
 
 /// Adds up the sizes of live allocations, each given as a number of items and the size of one. They

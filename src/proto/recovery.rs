@@ -306,6 +306,11 @@ impl Recovery {
         self.losses.rate().has_recent_loss()
     }
 
+    /// Returns whether this connection has ever declared a packet lost.
+    pub(crate) fn has_lost_packets(&self) -> bool {
+        self.in_flight.counts().lost > 0
+    }
+
     /// Returns whether any packet is neither acknowledged nor declared lost.
     pub(crate) fn has_packets_in_flight(&self) -> bool {
         self.in_flight.packets() > 0
@@ -328,6 +333,11 @@ impl Recovery {
     /// Returns the bytes in flight on the current path.
     pub(crate) fn bytes_in_flight(&self) -> u64 {
         self.in_flight.bytes()
+    }
+
+    /// Returns the total bytes delivered since congestion control last restarted.
+    pub(crate) fn bytes_delivered(&self) -> u64 {
+        self.control.delivery().delivered()
     }
 
     /// Returns the congestion window in bytes.

@@ -31,7 +31,6 @@
 //!   does not show that the pipe is full (`startup`).
 //! * Startup paces at 4 times the measured rate instead of 2.77 times (`control`).
 //! * In the first two round trips, the window triples unless the RTT shows a queue (`head_start`).
-//! * A probe has lost too much only if at least two packets are lost (`probe_bw`).
 //! * Startup ends after the first round that builds a queue without raising the rate (`startup`).
 //! * A probe that builds a queue without raising the rate ends one round earlier. After a probe
 //!   that lost too much, the flow leaves headroom at once. Down leaves headroom as Cruise does, but
@@ -85,6 +84,7 @@ use long_term::LongTerm;
 use loss_round::{LossClass, LossContext, LossRound};
 use max_bw::MaxBwFilter;
 use min_rtt::MinRtt;
+pub(crate) use path_model::SavedWindow;
 use path_model::{Capacity, Estimates, PathModel, RandomLoss};
 use probe_bw::Cycle;
 use probe_rtt::ProbeRtt;
@@ -306,6 +306,25 @@ impl Bbr {
             head_start: HeadStart::OVER,
             ..Bbr::new(setup)
         }
+    }
+
+    /// Like [`Bbr::adaptive`], with the window that an earlier connection has saved.
+    pub(crate) fn resumed(setup: Setup, saved: SavedWindow) -> Self {
+        let mut bbr = Bbr::adaptive(setup);
+        if let Some(path) = &mut bbr.path {
+            path.resume(saved);
+        }
+        bbr
+    }
+
+    /// Returns what a later connection may start with, if that is clearly more than the initial window.
+    pub(crate) fn save(&self, now: Time) -> Option<SavedWindow> {
+        let rate = match self.full_pipe.full_bw_reached {
+            true => self.path()?.pacing_rate(self.bw),
+            false => self.capacity()?.rate()?,
+        };
+        let saved = SavedWindow::new(now, rate, self.least_bdp(rate).min(self.cwnd));
+        (saved.bytes() > 2 * self.initial_cwnd).then_some(saved)
     }
 
     /// Like [`Controller::on_ack`], with the peer's timestamp if the ACK has one.
@@ -568,8 +587,8 @@ impl Controller for Bbr {
         if sent.inflight == 0 && self.ran_out_of_data {
             self.handle_restart_from_idle(sent.now);
         }
-        if let (0, Some(path)) = (sent.inflight, &mut self.path) {
-            path.start_flight(sent.now, self.delivered);
+        if let Some(path) = &mut self.path {
+            path.on_sent(sent, self.delivered);
         }
         self.ran_out_of_data = sent.app_limited;
     }
@@ -579,6 +598,10 @@ impl Controller for Bbr {
         self.losses.on_lost(lost);
         if let Some(path) = &mut self.path {
             path.on_lost(lost);
+        }
+        if self.state == State::Startup && self.capacity().is_some_and(Capacity::loses_a_third) {
+            // The retransmissions would overrun the path again.
+            self.cwnd = (self.cwnd.saturating_sub(lost.size)).max(self.min_pipe_cwnd());
         }
         self.handle_lost_probe(lost);
     }
@@ -618,8 +641,8 @@ impl Controller for Bbr {
     }
 
     fn pacing_rate(&self, srtt: Duration) -> u64 {
-        self.pacing_rate
-            .unwrap_or_else(|| self.initial_pacing_rate(srtt))
+        let rate = (self.pacing_rate).unwrap_or_else(|| self.initial_pacing_rate(srtt));
+        self.path().map_or(rate, |path| path.pacing_rate(rate))
     }
 
     fn send_quantum(&self) -> Option<u64> {

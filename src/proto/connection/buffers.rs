@@ -106,6 +106,11 @@ impl Buffers {
         self.account.has_spare_share()
     }
 
+    /// Retains recently read data for FEC as far as memory allows.
+    pub(super) fn keep_history(&mut self) {
+        self.receiver.keep_history(self.account.history_allowance());
+    }
+
     /// Returns whether no data is held, so that the connection can be packed.
     #[inline(always)]
     pub(super) fn is_empty(&self) -> bool {

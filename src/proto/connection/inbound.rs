@@ -25,7 +25,7 @@ use std::sync::Arc;
 use super::ack::{PacketStatus, ReceivedPackets};
 use super::{Connection, Phase};
 use crate::error::{CloseReason, PeerFault, ResetCode};
-use crate::fec::Repair;
+use crate::fec::is_repair;
 use crate::handshake::Handshake;
 use crate::reach::{Carrier, PacketInfo, Reach};
 use crate::stream::Refusal;
@@ -270,9 +270,7 @@ impl Connection {
                 });
                 Ok(AckDue::Now)
             }
-            Body::Dgram { id, payload }
-                if self.buffers.fec.codes().is_some() && Repair::is_marked(*id) =>
-            {
+            Body::Dgram { id, payload } if self.buffers.fec.codes().is_some() && is_repair(*id) => {
                 self.process_repair(now, *id, payload)
             }
             Body::Dgram { payload, .. } if self.process_datagram(payload) => Ok(AckDue::Soon),
@@ -295,12 +293,10 @@ impl Connection {
         if received.is_duplicate && !self.is_in_flight() {
             self.reach.on_duplicate_data();
         }
-        if received.is_out_of_order {
+        if received.is_out_of_order && self.is_fec_useful() {
             // A gap suggests a loss, to which the peer may respond with FEC repair packets. Keep
             // recent data, because decoding them needs it.
-            self.buffers
-                .receiver
-                .keep_history(self.is_fec_useful() && self.buffers.has_spare_share());
+            self.buffers.keep_history();
         }
         if self.buffers.receiver.is_complete() {
             self.ending.on_peer_fin();

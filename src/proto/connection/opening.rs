@@ -155,6 +155,9 @@ impl Connection {
         if let Some(loss) = established.cached_loss {
             self.recovery.seed_loss_rate(loss);
         }
+        if let Some(saved) = established.saved_window {
+            self.recovery.resume_window(now, saved);
+        }
         self.recovery.set_max_ack_delay(
             params
                 .max_ack_delay
@@ -173,10 +176,11 @@ impl Connection {
         }
         let has = |feature| self.config.fec() && params.has(feature);
         if has(Options::REPAIR) && has(Options::SLIDING) {
-            self.buffers.fec.enable(Codes::Sliding);
+            self.buffers.fec.enable(match has(Options::SPARSE) {
+                true => Codes::Sparse,
+                false => Codes::Sliding,
+            });
             self.recovery.allow_late_repair_acks();
-        } else if has(Options::REPAIR) {
-            self.buffers.fec.enable(Codes::Block);
         }
         let peer_idle_timeout = params.idle_timeout.filter(|timeout| !timeout.is_zero());
         let idle_timeout = shorter(self.config.idle_timeout(), peer_idle_timeout);

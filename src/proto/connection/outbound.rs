@@ -262,6 +262,7 @@ impl Connection {
             | Plan::Datagram
             | Plan::Repair
             | Plan::FinCopy
+            | Plan::LostCopy
             | Plan::Liveness => self.recovery.mark(),
         }
     }
@@ -314,7 +315,7 @@ impl Connection {
     fn build(&mut self, now: Time, plan: Plan, batch: &mut Batch) -> bool {
         match plan {
             Plan::TimeoutProbe => self.build_timeout_probe(now, batch),
-            Plan::Lost | Plan::New | Plan::Fin => {
+            Plan::Lost | Plan::LostCopy | Plan::New | Plan::Fin => {
                 self.build_data(now, plan, usize::from(self.datagram_size()), batch)
             }
             Plan::Datagram => self.build_datagram(now, batch),

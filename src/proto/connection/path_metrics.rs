@@ -39,6 +39,7 @@ impl Connection {
             local: None,
             min_rtt: self.recovery.rtt().min_rtt()?,
             loss,
+            window: (self.recovery.save_window(now)).filter(|_| self.phase == Phase::Closed),
         })
     }
 

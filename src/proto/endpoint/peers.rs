@@ -196,20 +196,27 @@ impl Peers {
     }
 
     /// Returns what a new connection may assume about its peer. A server knows the `incarnation`.
+    /// A saved window is given out only once.
     pub(super) fn hint(
-        &self,
+        &mut self,
         now: Time,
         ip: IpAddr,
         incarnation: Option<u64>,
     ) -> Option<(PathMetrics, Option<&SharedPeer>)> {
         let ip = ip.to_canonical();
+        let window = (self.entries.get_mut(&Key::Hint(ip)))
+            .and_then(|it| it.metrics.as_mut()?.0.window.take());
         let process = incarnation.and_then(|incarnation| {
             let first = Key::Process { ip, incarnation, namespace: None, key: None };
             let (key, entry) = self.entries.range(first..).next()?;
             matches!(&**key, Key::Process { ip: at, incarnation: of, .. } if (*at, *of) == (ip, incarnation)).then_some(entry)
         });
         let entry = process.or_else(|| self.entries.get(&Key::Hint(ip)))?;
-        Some((entry.metrics(now)?, entry.shared.as_ref()))
+        let metrics = PathMetrics {
+            window,
+            ..entry.metrics(now)?
+        };
+        Some((metrics, entry.shared.as_ref()))
     }
 
     /// Keeps the entry of a process for as long as this connection uses it.

@@ -1,38 +1,51 @@
-//! The receiver's side of both codes: keeps the symbols, and limits the time spent on decoding.
+//! The receiver's side of all codes: keeps the symbols, and limits the time spent on decoding.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Decoder, Repair, SlidingDecoder, SlidingRepair};
+use super::format::{self, COPY, MARK, SLIDING, SPARSE};
+use super::sparse::{SparseDecoder, SparseRepair};
+use super::{SlidingDecoder, SlidingRepair};
 use crate::limits::REPAIR_DECODES_PER_SECOND;
 use crate::stream::Assembler;
 use crate::time::Time;
-use crate::wire::Offset;
+use crate::wire::{Offset, range_len};
 
 /// A burst may do as much decoding as the limit allows in this much time.
 const DECODE_BURST: Duration = Duration::from_millis(100);
+/// A long block counts as one more decoding for each this many bytes.
+const BYTES_PER_DECODE: usize = 2 << 20;
 
-/// A valid repair packet of either code.
+/// A valid repair packet.
 #[derive(Debug)]
 pub(crate) enum Incoming<'d> {
-    Block(Repair<'d>),
+    /// The bytes of the stream from this offset on, uncoded.
+    Copy(Offset, &'d [u8]),
     Sliding(SlidingRepair),
+    Sparse(SparseRepair<'d>),
+    /// A notice, or a packet with another code. It is acknowledged and not used.
+    Unknown,
 }
 
-impl Incoming<'_> {
-    /// Returns the range of the stream that the packet protects.
-    pub(crate) fn range(&self) -> Range<Offset> {
-        match self {
-            Incoming::Block(it) => it.block().start()..it.block().end(),
-            Incoming::Sliding(it) => it.window(),
+impl<'d> Incoming<'d> {
+    /// Parses the `offset` field and payload of a marked DGRAM.
+    pub(crate) fn parse(id: u64, payload: &'d [u8]) -> Option<Self> {
+        match format::split(payload)? {
+            ([len, COPY, key], data) => (len > 0 && key == 0 && data.len() == usize::from(len))
+                .then_some(Incoming::Copy(Offset::new(id & !MARK), data)),
+            ([_, SLIDING, _], _) => SlidingRepair::parse(id, payload).map(Incoming::Sliding),
+            ([_, SPARSE, _], _) => SparseRepair::parse(id, payload).map(Incoming::Sparse),
+            _ => Some(Incoming::Unknown),
         }
     }
 
-    /// Returns the bytes of that range, if the packet carries them uncoded.
-    pub(crate) fn copy(&self) -> Option<&[u8]> {
+    /// Returns the range of the stream that the packet protects.
+    pub(crate) fn range(&self) -> Range<Offset> {
         match self {
-            Incoming::Block(it) => it.copy(),
-            Incoming::Sliding(_) => None,
+            Incoming::Copy(start, data) => *start..start.plus_len(data.len()),
+            Incoming::Sliding(it) => it.window(),
+            Incoming::Sparse(it) => it.range(),
+            Incoming::Unknown => Range::default(),
         }
     }
 }
@@ -40,7 +53,7 @@ impl Incoming<'_> {
 /// The symbols that have not restored anything yet.
 #[derive(Debug, Default)]
 pub(crate) struct Restorer {
-    block: Option<Decoder>,
+    sparse: SparseDecoder,
     sliding: SlidingDecoder,
     limit: DecodeLimit,
 }
@@ -50,56 +63,45 @@ pub(crate) struct Restorer {
 struct DecodeLimit(Time);
 
 impl DecodeLimit {
-    /// Counts a decoding, unless it would exceed the limit.
-    fn admits(&mut self, now: Time) -> bool {
+    /// Counts the decoding of a range of the stream, unless it would exceed the limit.
+    fn admits(&mut self, now: Time, range: Range<Offset>) -> bool {
         let is_admitted = self.0 - now <= DECODE_BURST;
         if is_admitted {
-            self.0 = self.0.max(now) + Duration::from_secs(1) / REPAIR_DECODES_PER_SECOND;
+            let count = u32::try_from(1 + range_len(&range) / BYTES_PER_DECODE).unwrap_or(u32::MAX);
+            self.0 = self.0.max(now) + Duration::from_secs(1) / REPAIR_DECODES_PER_SECOND * count;
         }
         is_admitted
     }
 }
 
 impl Restorer {
-    /// Adds a packet's symbols. Returns a start and the bytes from there, if that fills a gap.
+    /// Adds a packet's symbols. Returns the start and the bytes of each range that they restore.
     pub(crate) fn add(
         &mut self,
         now: Time,
         repair: Incoming<'_>,
         stream: &Assembler,
-    ) -> Option<(Offset, Vec<u8>)> {
+    ) -> Option<Vec<(Offset, Vec<u8>)>> {
         match repair {
-            Incoming::Block(repair) => self.add_to_block(now, &repair, stream),
+            Incoming::Sparse(repair) => {
+                self.sparse.add(&repair);
+                let may_decode =
+                    self.sparse.is_ready(stream) && self.limit.admits(now, self.sparse.range());
+                may_decode.then(|| self.sparse.decode(stream))?
+            }
             Incoming::Sliding(repair) => {
+                let window = repair.window();
                 self.sliding.forget_complete(stream);
                 self.sliding.add(repair);
-                let may_decode = self.sliding.is_ready(stream) && self.limit.admits(now);
-                may_decode.then(|| self.sliding.decode(stream))?
+                let may_decode = self.sliding.is_ready(stream) && self.limit.admits(now, window);
+                Some(vec![may_decode.then(|| self.sliding.decode(stream))??])
             }
+            Incoming::Copy(..) | Incoming::Unknown => None,
         }
-    }
-
-    fn add_to_block(
-        &mut self,
-        now: Time,
-        repair: &Repair<'_>,
-        stream: &Assembler,
-    ) -> Option<(Offset, Vec<u8>)> {
-        // The packets of one block are sent close together, so only the newest block is kept.
-        let block = repair.block();
-        self.block.take_if(|it| it.block().start() < block.start());
-        self.block
-            .get_or_insert_with(|| Decoder::new(block))
-            .add(repair);
-        let ready = self
-            .block
-            .take_if(|it| it.is_ready(stream) && self.limit.admits(now));
-        let bytes = ready.filter(|it| it.block() == block)?.decode(stream)?;
-        Some((block.start(), bytes))
     }
 
     /// Returns the bytes of memory held.
     pub(crate) fn memory(&self) -> usize {
-        self.block.as_ref().map_or(0, Decoder::memory) + self.sliding.memory()
+        self.sparse.memory() + self.sliding.memory()
     }
 }

@@ -1,18 +1,25 @@
-//! Decides when and how much to repair, for both codes.
+//! Decides when and how much to repair, for all codes.
 //!
 //! New data needs as many repair packets as `redundancy.rs` says. A large block gets them at once.
 //! A small message gets them in *rounds*, one packet each. A round covers all recent data that is
 //! unacknowledged, so the first round of one message is also the second of the message before it.
+//!
+//! A block begins where the peer's reports end, because the losses before that are known. Their
+//! retransmissions are sent twice instead, so that the loss of one costs no further round trip.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::format::{Block, MARK};
-use super::{Codes, Encoder, SlidingRepair, repair_packets};
+use super::format::{self, HEADER_BYTES, MARK, NOTICE, copy_payload};
+use super::redundancy::{LOSS_MAX, sparse_cells};
+use super::sparse::{CELLS_MAX, SparseRepair};
+use super::{Codes, SlidingRepair, Spare, repair_packets};
 use crate::limits::REPAIR_BLOCK_BYTES_MAX;
+use crate::range_set::RangeSet;
+use crate::stream::SendBuffer;
 use crate::time::Time;
-use crate::wire::{Offset, len_u64};
+use crate::wire::{Offset, len_u64, range_len};
 
 /// Repair packets are delayed by the RTT divided by this number. The delay lets several small
 /// writes share them, and keeps a short burst of loss from dropping them with the data.
@@ -32,6 +39,8 @@ const TIMEOUTS_MAX: u32 = 3;
 pub(crate) struct Flight {
     pub(crate) now: Time,
     pub(crate) acked: Offset,
+    /// The end of the highest acknowledged range.
+    pub(crate) reported: Offset,
     /// The end of the sent data, which is before `sent` once the FIN has been sent.
     pub(crate) data_end: Offset,
     pub(crate) sent: Offset,
@@ -93,7 +102,15 @@ pub(crate) struct Schedule {
     rounds: VecDeque<usize>,
     /// When the latest packets were encoded.
     encoded_at: Time,
-    ready: VecDeque<Outgoing>,
+    /// The payloads that are still to be sent, and the range that they all protect.
+    ready: VecDeque<Vec<u8>>,
+    ready_for: Range<Offset>,
+    /// The latest range below `protected` that has got no repair.
+    skipped: Range<Offset>,
+    /// The retransmissions of unprotected data that have no copy yet.
+    uncopied: RangeSet,
+    has_announced: bool,
+    pub(crate) spare: Spare,
     fin_copies: u16,
     key: u16,
     timeouts: u32,
@@ -116,8 +133,51 @@ impl Schedule {
             self.ready.clear();
             self.fin_copies = 0;
         }
-        self.ready
-            .retain(|it| it.range.end > flight.acked && it.payload.len() <= flight.room);
+        if self.ready_for.end <= flight.acked || self.next_len() > Some(flight.room) {
+            self.ready.clear();
+        }
+        self.uncopied.remove_below(flight.acked.get());
+    }
+
+    /// Prepares a notice, and returns true, if `unsent` bytes are the first that may get a coded block.
+    /// A peer that has seen no loss would not retain the bytes that it needs to decode it.
+    pub(crate) fn announce(&mut self, flight: &Flight, unsent: usize) -> bool {
+        let is_due = !self.has_announced && flight.codes == Codes::Sparse && unsent > flight.room;
+        if is_due {
+            self.has_announced = true;
+            self.ready.push_front(format::join([0, NOTICE, 0], &[]));
+        }
+        is_due
+    }
+
+    /// Notes a retransmission.
+    pub(crate) fn on_retransmitted(&mut self, range: Range<Offset>) {
+        if range.end > self.protected || self.skipped.contains(&range.start) {
+            self.uncopied.insert(range.start.get()..range.end.get());
+        }
+    }
+
+    /// Returns whether a retransmission that is still unacknowledged should get a copy.
+    pub(crate) fn wants_copy(&mut self, flight: &Flight, buffer: &SendBuffer) -> bool {
+        flight.loss <= LOSS_MAX && flight.timeouts == 0 && self.next_copy(buffer).is_some()
+    }
+
+    /// Takes up to `max` bytes of that retransmission.
+    pub(crate) fn take_copy(&mut self, max: usize, buffer: &SendBuffer) -> Option<Range<Offset>> {
+        let range = self.next_copy(buffer)?;
+        let end = range.end.min(range.start.plus_len(max));
+        self.uncopied.remove_below(end.get());
+        Some(range.start..end)
+    }
+
+    fn next_copy(&mut self, buffer: &SendBuffer) -> Option<Range<Offset>> {
+        loop {
+            let range = self.uncopied.first()?;
+            match buffer.first_unacked(Offset::new(range.start)..Offset::new(range.end)) {
+                Some(range) => return Some(range),
+                None => self.uncopied.pop_first(),
+            };
+        }
     }
 
     /// Returns roughly the size of the next payload, without encoding it.
@@ -127,17 +187,16 @@ impl Schedule {
         self.next_len().unwrap_or(gap.min(flight.room))
     }
 
-    /// Encodes what is due, and returns what to send. `read` returns unacknowledged stream data.
-    pub(crate) fn poll(&mut self, flight: &Flight, read: impl Fn(Range<Offset>) -> Vec<u8>) -> Due {
+    /// Encodes what is due, and returns what to send.
+    pub(crate) fn poll(&mut self, flight: &Flight, buffer: &SendBuffer) -> Due {
         let is_small = flight.is_small_from(self.protected);
         if flight.timeouts > if is_small { TIMEOUTS_MAX } else { 0 } {
             return Due::Nothing;
         }
         if self.ready.is_empty() && self.fin_copies == 0 {
-            let in_rounds = is_small && flight.codes == Codes::Sliding;
             let at = match self.starts_at {
                 // The ACK would need a packet of its own.
-                Some(_) if in_rounds && flight.is_ack_due => flight.now,
+                Some(_) if is_small && flight.is_ack_due => flight.now,
                 Some(at) => at,
                 None if self.rounds.is_empty() => return Due::Nothing,
                 None => self.encoded_at + (flight.rtt / SPACING_PARTS).max(SPACING_MIN),
@@ -145,9 +204,9 @@ impl Schedule {
             if flight.now < at {
                 return Due::At(at);
             }
-            match in_rounds {
-                true => self.encode_round(flight, read),
-                false => self.encode_block(flight, read),
+            match is_small {
+                true => self.encode_round(flight, buffer),
+                false => self.encode_block(flight, buffer),
             }
             if self.protected.max(flight.data_end) < flight.sent {
                 self.fin_copies = repair_packets(1, flight.loss);
@@ -161,7 +220,7 @@ impl Schedule {
         }
     }
 
-    fn encode_round(&mut self, flight: &Flight, read: impl Fn(Range<Offset>) -> Vec<u8>) {
+    fn encode_round(&mut self, flight: &Flight, buffer: &SendBuffer) {
         if let new @ 1.. = flight.data_end.len_since(self.protected) {
             self.rounds.resize(repair_packets(1, flight.loss).into(), 0);
             self.rounds.iter_mut().for_each(|it| *it = new.max(*it));
@@ -171,42 +230,53 @@ impl Schedule {
             return;
         };
         let (data, gap) = (
-            read(range.clone()),
+            buffer.slices(range.clone()).concat(),
             gap.min(SlidingRepair::gap_max(flight.room)),
         );
         self.key = self.key.wrapping_add(1);
         let payload = match data.len() <= gap {
-            true => Block::copy_payload(&data),
+            true => copy_payload(&data),
             false => {
                 SlidingRepair::encode(range.start, &data, gap, self.key).map(|it| it.payload())
             }
         };
-        self.ready
-            .extend(payload.map(|payload| Outgoing { range, payload }));
+        self.ready.extend(payload);
+        self.ready_for = range;
     }
 
-    fn encode_block(&mut self, flight: &Flight, read: impl Fn(Range<Offset>) -> Vec<u8>) {
+    fn encode_block(&mut self, flight: &Flight, buffer: &SendBuffer) {
         // A message that still lacks rounds gets the protection of this block instead.
         let earlier = self.rounds.drain(..).sum::<usize>();
-        let bytes = flight
-            .data_end
-            .len_since(self.protected)
-            .saturating_add(earlier);
-        let range = flight.tail(bytes.min(REPAIR_BLOCK_BYTES_MAX));
-        let mut encoder = Encoder::new(range.start, read(range.clone()), flight.room, flight.loss);
-        while let Some((header, data)) = encoder.as_mut().and_then(|it| it.take(flight.room)) {
-            let (range, payload) = (range.clone(), [&header, data].concat());
-            self.ready.push_back(Outgoing { range, payload });
+        let new = flight.data_end.len_since(self.protected);
+        let mut len = (new.saturating_add(earlier))
+            .min(flight.data_end.len_since(flight.reported))
+            .min(REPAIR_BLOCK_BYTES_MAX);
+        while sparse_cells(len, flight.room, flight.loss) > CELLS_MAX {
+            len -= len / 4;
         }
+        let range = flight.tail(len);
+        let payloads = block_payloads(flight, &buffer.slices(range.clone()), range_len(&range));
+        self.ready.extend(payloads.unwrap_or_default());
+        let covered_from = match self.ready.is_empty() {
+            true => range.end,
+            false => range.start,
+        };
+        if self.protected < covered_from {
+            self.skipped = self.protected..covered_from;
+        }
+        self.ready_for = range;
     }
 
     /// Returns the size of the payload that [`Self::take`] returns.
     pub(crate) fn next_len(&self) -> Option<usize> {
-        self.ready.front().map(|it| it.payload.len())
+        self.ready.front().map(Vec::len)
     }
 
     pub(crate) fn take(&mut self) -> Option<Outgoing> {
-        self.ready.pop_front()
+        Some(Outgoing {
+            payload: self.ready.pop_front()?,
+            range: self.ready_for.clone(),
+        })
     }
 
     pub(crate) fn on_fin_copy_sent(&mut self) {
@@ -215,8 +285,19 @@ impl Schedule {
 
     /// Returns the bytes of memory held.
     pub(crate) fn memory(&self) -> usize {
-        self.ready.iter().map(|it| it.payload.capacity()).sum()
+        // Only the last payload of a block is shorter than the others.
+        self.ready.len() * self.next_len().unwrap_or(0) + self.uncopied.memory()
     }
+}
+
+/// Returns the payloads that protect a block of `len` bytes, if it needs any that the peer can use.
+fn block_payloads(flight: &Flight, data: &[&[u8]], len: usize) -> Option<Vec<Vec<u8>>> {
+    if len > 0 && HEADER_BYTES + len <= flight.room {
+        let copies = repair_packets(1, flight.loss).into();
+        return Some(vec![copy_payload(&data.concat())?; copies]);
+    }
+    let cells = sparse_cells(len, flight.room, flight.loss);
+    (flight.codes == Codes::Sparse).then(|| SparseRepair::encode(data, cells, flight.room))?
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ mod field;
 
 use std::ops::Range;
 
-use super::format::{HEADER_BYTES, MARK};
+use super::format::{self, HEADER_BYTES, MARK, SLIDING};
 use crate::wire::{Offset, len_u64, range_len};
 pub use decoder::SlidingDecoder;
 use field::{ROW_BYTES, Row};
@@ -18,8 +18,6 @@ use field::{ROW_BYTES, Row};
 const WINDOW_BYTES_MAX: usize = 4_096;
 /// The most bytes of symbols in one packet. The time to compute them grows with their number.
 const SYMBOL_BYTES_MAX: usize = 512;
-/// The value of the header's `symbols` field that selects this code.
-const SELECTOR: u16 = u16::MAX;
 
 /// The contents of a repair packet with the sliding code.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,9 +39,8 @@ impl SlidingRepair {
 
     /// Parses the `offset` field and payload of a marked DGRAM.
     pub fn parse(id: u64, payload: &[u8]) -> Option<Self> {
-        let (&[a, b, c, d, e, f], data) = payload.split_first_chunk::<HEADER_BYTES>()?;
-        let [len, selector, key] = [[a, b], [c, d], [e, f]].map(u16::from_be_bytes);
-        if selector != SELECTOR || data.len() % ROW_BYTES != 0 {
+        let ([len, code, key], data) = format::split(payload)?;
+        if code != SLIDING || data.len() % ROW_BYTES != 0 {
             return None;
         }
         let mut repair = Self::zeroed(Offset::new(id & !MARK), len.into(), data.len(), key)?;
@@ -69,8 +66,7 @@ impl SlidingRepair {
     /// Returns the payload of the packet.
     pub fn payload(&self) -> Vec<u8> {
         let len = u16::try_from(range_len(&self.window)).expect("a window is short");
-        let header = [len, SELECTOR, self.key].map(u16::to_be_bytes);
-        [header.as_flattened(), self.symbols.as_flattened()].concat()
+        format::join([len, SLIDING, self.key], self.symbols.as_flattened())
     }
 
     /// Returns the range of the stream that the symbols cover.

@@ -1,16 +1,16 @@
 //! What a connection learns from earlier ones to the same peer, and passes on to later ones (RFC
 //! 9040).
 //!
-//! The metrics only decide whether the first packets are protected by redundancy. They never reach
-//! the congestion controller.
-//!
-//! Both sides start with the cached loss rate, weighted as at most 64 packets. They ignore it if the
-//! handshake's RTT differs by more than a factor of two, or if the local address has changed.
+//! Both sides start with the cached loss rate, weighted as at most 64 packets. It decides whether the
+//! first packets are protected by redundancy. One connection also takes the window of the last one
+//! that has closed. They ignore both if the handshake's RTT differs by more than a factor of two, or
+//! if the local address has changed.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::config::Config;
+use crate::congestion::SavedWindow;
 use crate::fec::{RTT_MIN, repair_packets};
 use crate::recovery::{LossCounts, SharedPeer};
 use crate::time::Time;
@@ -23,6 +23,7 @@ pub(crate) struct PathMetrics {
     pub local: Option<IpAddr>,
     pub(crate) min_rtt: Duration,
     pub(crate) loss: LossCounts,
+    pub(crate) window: Option<SavedWindow>,
 }
 
 impl PathMetrics {
@@ -36,21 +37,25 @@ impl PathMetrics {
 #[derive(Debug)]
 pub(crate) struct CachedPath {
     metrics: PathMetrics,
+    /// Whether the path loses packets, and redundancy is allowed.
+    is_lossy: bool,
     /// Whether the handshake's packets get copies, which no congestion control limits.
     has_copies: bool,
 }
 
 impl CachedPath {
-    /// Returns `None` unless the path loses packets, and redundancy can save time on it.
+    /// Returns `None` unless the metrics can save time.
     pub(crate) fn new(
         now: Time,
         (metrics, peer): (PathMetrics, Option<&SharedPeer>),
         config: &Config,
     ) -> Option<Self> {
-        let is_useful = config.fec() && metrics.loss.rate() > 0.0 && metrics.min_rtt >= RTT_MIN;
+        let is_lossy = config.fec() && metrics.loss.rate() > 0.0;
+        let is_useful = (is_lossy || metrics.window.is_some()) && metrics.min_rtt >= RTT_MIN;
         is_useful.then(|| CachedPath {
+            is_lossy,
             metrics,
-            has_copies: peer.is_none_or(|it| it.grant_copies(now)),
+            has_copies: is_lossy && peer.is_none_or(|it| it.grant_copies(now)),
         })
     }
 
@@ -76,6 +81,12 @@ impl CachedPath {
     /// Returns the cached loss, unless the handshake's RTT shows another path.
     pub(super) fn loss_for(&self, rtt: Option<Duration>) -> Option<LossCounts> {
         let is_same_path = rtt.is_none_or(|rtt| self.metrics.matches_rtt(rtt));
-        is_same_path.then_some(self.metrics.loss)
+        (self.is_lossy && is_same_path).then_some(self.metrics.loss)
+    }
+
+    /// Returns the saved window, if the handshake's RTT shows the same path without a queue.
+    pub(super) fn window_for(&self, now: Time, rtt: Option<Duration>) -> Option<SavedWindow> {
+        let rtt = rtt.filter(|it| self.metrics.matches_rtt(*it))?;
+        (self.metrics.window).filter(|it| it.suits(now, rtt, self.metrics.min_rtt))
     }
 }

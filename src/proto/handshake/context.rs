@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use super::Parameters;
 use crate::config::Config;
+use crate::congestion::SavedWindow;
 use crate::error::{CloseReason, TlsAlert};
 use crate::keys::Keys;
 use crate::random::Random;
@@ -58,6 +59,7 @@ pub(crate) struct Established {
     pub keys: Option<Box<Keys>>,
     /// What earlier connections have lost on this path.
     pub cached_loss: Option<LossCounts>,
+    pub saved_window: Option<SavedWindow>,
 }
 
 impl Context<'_> {

@@ -187,7 +187,7 @@ impl Recovery {
             is_outage |= now - packet.sent_at > OUTAGE_MIN.max(self.pto() * OUTAGE_TIMEOUTS);
             if is_current_path && !lost.contents.is_probe() {
                 self.losses
-                    .on_lost(&lost.contents, self.timing.rtt(), is_outage);
+                    .on_lost(&lost.contents, self.is_loss_congestive(), is_outage);
                 self.control.on_lost(now, packet.number, &lost);
                 newly.bytes += u64::from(lost.size);
                 let size = usize::from(lost.size);
@@ -230,6 +230,11 @@ impl Recovery {
         newly
     }
 
+    /// Returns whether a loss comes with a standing queue, on a path without evidence of random loss.
+    fn is_loss_congestive(&self) -> bool {
+        self.timing.rtt().has_standing_queue() && !self.control.controller().is_path_lossy()
+    }
+
     /// Counts the gaps that are left at the close as losses, for the path cache. A repair packet can
     /// complete the stream before the packet that it replaces has been declared lost.
     #[cold]
@@ -244,7 +249,7 @@ impl Recovery {
             };
             if self.in_flight.is_on_current_path(packet.number) && !lost.contents.is_probe() {
                 self.losses
-                    .on_lost(&lost.contents, self.timing.rtt(), false);
+                    .on_lost(&lost.contents, self.is_loss_congestive(), false);
             }
         }
     }

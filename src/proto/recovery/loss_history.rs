@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::loss::LostRun;
 use super::loss_rate::{Counts, LossRate};
-use super::rtt::RttEstimator;
 use super::sent_packets::Oldest;
 use super::types::Contents;
 use crate::time::Time;
@@ -48,8 +47,8 @@ impl LossHistory {
     }
 
     /// Counts a loss for FEC, which helps against neither a full queue nor an outage.
-    pub(super) fn on_lost(&mut self, contents: &Contents, rtt: &RttEstimator, is_outage: bool) {
-        if rtt.has_standing_queue() {
+    pub(super) fn on_lost(&mut self, contents: &Contents, is_congested: bool, is_outage: bool) {
+        if is_congested {
             self.rate.on_congestion();
         } else if is_outage {
             self.rate.on_outage();

@@ -3,6 +3,7 @@
 
 use super::loss_rate::Counts;
 use super::{Recovery, SharedPeer, Wait};
+use crate::congestion::SavedWindow;
 use crate::time::Time;
 
 impl Recovery {
@@ -69,6 +70,17 @@ impl Recovery {
     /// Starts the loss estimate from the counts of earlier connections.
     pub(crate) fn seed_loss_rate(&mut self, counts: Counts) {
         self.losses.seed(counts);
+    }
+
+    /// Starts with the window of an earlier connection.
+    pub(crate) fn resume_window(&mut self, now: Time, saved: SavedWindow) {
+        self.control.resume_window(saved);
+        self.update_pacing(now);
+    }
+
+    /// Returns the window that a later connection may start with.
+    pub(crate) fn save_window(&self, now: Time) -> Option<SavedWindow> {
+        self.control.save_window(now)
     }
 
     /// Returns whether the path cache has yet to learn of a loss.

@@ -18,9 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{
-    CHUNK_BYTES, GAPS_MAX, LARGE_WINDOW_GAPS_MAX, REPAIR_BLOCK_BYTES_MAX, heap_total,
-};
+use crate::limits::{CHUNK_BYTES, GAPS_MAX, LARGE_WINDOW_GAPS_MAX, heap_total};
 use crate::range_set::RangeSet;
 use crate::stream::chunks::ChunkStore;
 use crate::stream::slab_refs::{KEPT_MIN, SlabRefs};
@@ -42,7 +40,7 @@ pub struct Assembler {
     rcv_nxt: Offset,
     /// The ranges received out of order. Each is preceded by one gap.
     out_of_order: RangeSet,
-    keeps_history: bool,
+    history_max: usize,
     /// Bytes before `read_offset` that are still held, for forward error correction.
     #[serde(skip)]
     history: usize,
@@ -262,20 +260,15 @@ impl Assembler {
         len
     }
 
-    /// Sets whether recently read bytes are retained for FEC decoding.
-    pub fn keep_history(&mut self, keep: bool) {
-        self.keeps_history = keep;
+    /// Retains the last `bytes` that were read for FEC decoding.
+    pub fn keep_history(&mut self, bytes: usize) {
+        self.history_max = bytes;
     }
 
     /// Returns whether all these bytes were received.
     pub(crate) fn has_received(&self, range: Range<Offset>) -> bool {
         let beyond = range.start.max(self.rcv_nxt).get()..range.end.get();
         beyond.is_empty() || self.out_of_order.missing(beyond).next().is_none()
-    }
-
-    /// Returns whether all these bytes were received and are still in memory.
-    pub(crate) fn holds(&self, range: Range<Offset>) -> bool {
-        range.start >= self.held_from() && self.has_received(range)
     }
 
     /// Returns the parts of `range` that were not received or are no longer in memory, in order.
@@ -292,7 +285,7 @@ impl Assembler {
         Offset::new(self.read_offset.get() - len_u64(self.history))
     }
 
-    /// Copies out bytes for which [`Assembler::holds`] is true.
+    /// Copies out bytes that [`Assembler::not_held`] does not return.
     #[inline(never)]
     pub(crate) fn copy_held(&self, start: Offset, mut buf: &mut [u8]) {
         let chunks = &self.chunks;
@@ -334,10 +327,7 @@ impl Assembler {
     #[inline(always)]
     fn consume(&mut self, len: usize) {
         self.read_offset = self.read_offset.plus_len(len);
-        self.history = match self.keeps_history {
-            true => (self.history + len).min(REPAIR_BLOCK_BYTES_MAX),
-            false => 0,
-        };
+        self.history = (self.history + len).min(self.history_max);
         self.release();
     }
 

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use crate::limits::SLAB_BYTES;
+use crate::limits::{REPAIR_HISTORY_BYTES_MAX, SLAB_BYTES};
 use crate::wire::{Slab, len_u64};
 
 /// Connections reserve memory in steps of this size, so that few packets touch the shared counter.
@@ -35,6 +35,8 @@ const HOLDER_MIN: usize = 2 * STEP;
 const SHARE_FACTOR: usize = 3;
 /// The room within its share that a connection needs for buffers that it can do without.
 const OPTIONAL_BYTES: usize = 128 << 10;
+/// The history for error correction once a quarter of the budget is in use.
+const SHORT_HISTORY_BYTES: usize = 48 << 10;
 
 /// The memory budget of one endpoint: its limit, and how much its connections have reserved.
 ///
@@ -173,6 +175,15 @@ impl Account {
         self.share().saturating_sub(self.held) >= OPTIONAL_BYTES
     }
 
+    /// Returns how many bytes a receiver may retain after they are read, for error correction.
+    pub(crate) fn history_allowance(&self) -> usize {
+        match &self.budget {
+            Some(_) if !self.has_spare_share() => 0,
+            Some(budget) if budget.held() > budget.limit / 4 => SHORT_HISTORY_BYTES,
+            _ => REPAIR_HISTORY_BYTES_MAX,
+        }
+    }
+
     /// Returns whether at least half of the budget is free, which leaves a margin before memory
     /// pressure.
     pub(crate) fn is_half_free(&self) -> bool {
@@ -212,7 +223,7 @@ impl Account {
     }
 
     /// Returns how much of the `wanted` lead the receive window may have. An earlier lead stays
-    /// reserved as far as it is `filled` with unread data.
+    /// reserved as far as it is `filled` with unread data, or may still be.
     pub(crate) fn reserve_lead(&mut self, wanted: u64, filled: u64) -> u64 {
         let Some(budget) = &self.budget else {
             return wanted;

@@ -145,6 +145,17 @@ impl SendBuffer {
         self.end
     }
 
+    /// Returns the end of the highest acknowledged range.
+    pub(crate) fn highest_acked(&self) -> Offset {
+        self.acked.last().map_or(self.snd_una, |it| offsets(it).end)
+    }
+
+    /// Returns the first part of `range` that is sent and not acknowledged.
+    pub(crate) fn first_unacked(&self, range: Range<Offset>) -> Option<Range<Offset>> {
+        let range = Some(self.in_flight_part(range)).filter(|it| !it.is_empty())?;
+        self.acked.missing(numbers(&range)).next().map(offsets)
+    }
+
     /// Returns whether any lost data awaits retransmission.
     pub(crate) fn has_lost(&self) -> bool {
         !self.lost.is_empty()

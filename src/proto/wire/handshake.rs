@@ -88,6 +88,8 @@ impl Options<'_> {
     pub(crate) const FRAGMENT_STATUS: u32 = 32;
     /// The FEATURES bit for repair packets with the sliding code.
     pub(crate) const SLIDING: u32 = 64;
+    /// The FEATURES bit for repair packets with the sparse code.
+    pub(crate) const SPARSE: u32 = 128;
 
     /// Returns the FEATURES to announce.
     pub(crate) fn features(is_secure: bool, has_fec: bool, has_tcp: bool) -> u32 {
@@ -95,7 +97,7 @@ impl Options<'_> {
         Self::ECN_FEEDBACK
             | Self::STEADY
             | bit(is_secure, Self::SECURE | Self::FRAGMENT_STATUS)
-            | bit(has_fec, Self::REPAIR | Self::SLIDING)
+            | bit(has_fec, Self::REPAIR | Self::SLIDING | Self::SPARSE)
             | bit(has_tcp, Self::TCP)
     }
 }

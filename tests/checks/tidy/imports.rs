@@ -44,13 +44,16 @@ const PROTO_BASE: &[&str] = &[
 const PROTO: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("stream", &["wire"]),
-    ("fec", &["wire", "stream"]),
     ("congestion", &["wire"]),
+    ("fec", &["wire", "stream", "congestion"]),
     ("trace", &["wire"]),
     ("recovery", &["wire", "congestion", "trace"]),
     ("reach", &["wire"]),
     ("keys", &["wire"]),
-    ("handshake", &["wire", "fec", "recovery", "keys"]),
+    (
+        "handshake",
+        &["wire", "congestion", "fec", "recovery", "keys"],
+    ),
     (
         "connection",
         &[

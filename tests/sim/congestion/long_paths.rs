@@ -16,19 +16,19 @@ use crate::sim::congestion::harness::{bdp, mbit, ms, secs};
 
 const INITIAL_WINDOW: u64 = 256 << 10;
 
-fn link(rate: u64, rtt: Duration) -> Link {
+pub(super) fn link(rate: u64, rtt: Duration) -> Link {
     let link = Link::new().rate_bits(mbit(rate)).delay(rtt / 2);
     link.queue_bytes(bdp(mbit(rate), rtt))
 }
 
-struct Path {
-    sim: Sim,
-    client: HostId,
-    server: HostId,
+pub(super) struct Path {
+    pub(super) sim: Sim,
+    pub(super) client: HostId,
+    pub(super) server: HostId,
 }
 
 impl Path {
-    fn new(seed: u64, link: Link) -> Self {
+    pub(super) fn new(seed: u64, link: Link) -> Self {
         let mut sim = Sim::new(seed);
         sim.trace_mut().keep(0);
         let [client, server] = ["client", "server"].map(|name| sim.add_host(name));
@@ -40,12 +40,12 @@ impl Path {
         }
     }
 
-    fn start(&mut self, config: Config, app: impl App + 'static) -> ConnectionKey {
+    pub(super) fn start(&mut self, config: Config, app: impl App + 'static) -> ConnectionKey {
         self.sim.connect(self.client, self.server, config, app)
     }
 
     /// Returns the time from the connect to the last byte.
-    fn download(&mut self, [client, server]: [Config; 2], bytes: u64) -> Duration {
+    pub(super) fn download(&mut self, [client, server]: [Config; 2], bytes: u64) -> Duration {
         self.sim
             .listen(self.server, server, move || Transfer::send(bytes));
         let (began, key) = (self.sim.now(), self.start(client, Transfer::sink()));
@@ -57,7 +57,7 @@ impl Path {
     }
 
     /// Returns the time from the connect until the server has read the last byte.
-    fn upload(&mut self, [client, server]: [Config; 2], bytes: u64) -> Duration {
+    pub(super) fn upload(&mut self, [client, server]: [Config; 2], bytes: u64) -> Duration {
         self.sim.listen(self.server, server, Transfer::sink);
         let (began, key) = (self.sim.now(), self.start(client, Transfer::send(bytes)));
         let is_read = |sim: &Sim| sim.peer(key).is_some_and(|it| sim.report(it).read == bytes);
@@ -66,7 +66,7 @@ impl Path {
     }
 }
 
-fn plaintext() -> [Config; 2] {
+pub(super) fn plaintext() -> [Config; 2] {
     [Config::new(), Config::new()]
 }
 
@@ -209,9 +209,39 @@ fn reader_that_stops_holds_a_multiple_of_what_it_has_read() {
             let key = path.start(Config::new(), stops_after(read as usize));
             path.sim.run_for(secs(20));
             let held = path.sim.info(key).expect("open").bytes_received - read;
-            assert!(held <= (8 * read).max(4 * INITIAL_WINDOW), "{read}: {held}");
+            // What waited behind a gap counted as read.
+            let multiple = if loss > 0.0 { 64 } else { 8 };
+            assert!(
+                held <= (multiple * read).max(4 * INITIAL_WINDOW),
+                "{read}: {held}"
+            );
         }
     }
+}
+
+/// The larger windows of a lossy path come from a sixteenth of the budget.
+#[test]
+fn readers_that_stop_behind_gaps_share_one_allowance() {
+    const READ: usize = 256_000;
+    let (count, memory) = (tier(12, 40), 128 << 20);
+    let mut sim = Sim::new(seed(1));
+    sim.trace_mut().keep(0);
+    let server = sim.add_host_with("server", EndpointConfig::default().with_memory(memory));
+    sim.listen(server, Config::new(), || stops_after(READ));
+    for _ in 0..count {
+        let client = sim.add_host("client");
+        sim.link(client, server, link(250, ms(600)).loss(Loss::random(0.03)));
+        sim.connect(client, server, Config::new(), Transfer::send(1 << 30));
+        sim.run_for(secs(1));
+    }
+    sim.run_for(secs(20));
+    let received = |key| sim.info(key).expect("open").bytes_received as usize;
+    let held: usize = sim
+        .accepted(server)
+        .into_iter()
+        .map(|it| received(it) - READ)
+        .sum();
+    assert!(held <= count * 8 * READ + memory / 16, "{held}");
 }
 
 #[test]

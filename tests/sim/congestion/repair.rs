@@ -358,6 +358,32 @@ fn fec_packets_do_not_overload_a_saturated_path() {
     }
 }
 
+/// The load is the share of the link that the messages need with their headers.
+#[test]
+fn repair_does_not_slow_a_feed_that_nearly_fills_its_link() {
+    let links = [(128_000, ms(200), 0.05), (256_000, ms(80), 0.02)];
+    for (rate, rtt, loss) in cases(links) {
+        for load in [0.6, 0.8, 0.9] {
+            for seed in seeds(1, tier(1, 8)) {
+                let run = Run {
+                    seed,
+                    rtt,
+                    bottleneck: Bottleneck::new().rate_bits(rate).queue_bytes(64_000),
+                    interval: Duration::from_secs_f64(274.0 * 8.0 / rate as f64 / load),
+                    count: 4_000,
+                    is_one_way: true,
+                    ..Run::new(200, 0, loss)
+                };
+                let (with, without) = (run.run().p95, run.without_fec(0).run().p95);
+                assert!(
+                    with < without.mul_f64(1.3),
+                    "seed {seed}, {load} of {rate}: {with:?}, {without:?}"
+                );
+            }
+        }
+    }
+}
+
 /// The link pauses for 300 ms in every 3 s, so its pauses set the tail latency.
 #[test]
 fn fec_rests_while_more_packets_are_late_than_lost() {

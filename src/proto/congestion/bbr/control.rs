@@ -186,8 +186,7 @@ impl Bbr {
             self.cwnd = self.cwnd.saturating_add(rs.newly_acked);
         }
         if let (State::Startup, Some(path)) = (self.state, &mut self.path) {
-            let grown = path.grow(before, rs, self.rounds.round_start);
-            self.cwnd = self.cwnd.max(grown);
+            self.cwnd = path.grow(before, self.cwnd, rs, self.rounds.round_start);
         }
         self.cwnd = self.cwnd.max(self.min_pipe_cwnd());
         if self.state == State::ProbeRtt {

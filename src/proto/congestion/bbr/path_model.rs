@@ -4,7 +4,9 @@
 //! the jitter, the bandwidth includes the packets lost at random, and the window outlasts a burst of
 //! loss. The flow bounds the queue that it builds by itself (`queue_bound`), and ignores a queue
 //! that only its ACKs meet (`reverse_queue`). It backs off as Reno does while a queue drops many of
-//! its packets (`heavy_loss`). Its Startup grows toward the rate of its flights (`capacity`).
+//! its packets (`heavy_loss`), and keeps near the delivery rate behind a policer (`loss_ceiling`). Its
+//! Startup grows toward the rate of its flights (`capacity`), and may begin with the window of an
+//! earlier connection (`saved_window`).
 //!
 //! Invariant: the model only measures and advises. It takes BBR's estimates as arguments, and
 //! changes none of them.
@@ -13,9 +15,11 @@ mod ack_loss;
 mod capacity;
 mod delay;
 mod heavy_loss;
+mod loss_ceiling;
 mod queue_bound;
 mod random_loss;
 mod reverse_queue;
+mod saved_window;
 mod tally;
 
 use std::time::Duration;
@@ -23,18 +27,19 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Rs, State};
-use crate::congestion::{AckSample, LostPacket, Setup};
+use crate::congestion::{AckSample, LostPacket, Sent, Setup};
 use crate::limits::BURST_SEGMENTS;
-use crate::time::Time;
 use crate::wire::Clock;
 
-pub(super) use capacity::{Capacity, GROWTH};
+pub(super) use capacity::Capacity;
 use delay::{Delay, QueueDepth};
 use heavy_loss::HeavyLoss;
+use loss_ceiling::LossCeiling;
 use queue_bound::{Model, QueueBound};
 pub(super) use random_loss::RandomLoss;
 use random_loss::RoundEnd;
 use reverse_queue::ReverseQueue;
+pub(crate) use saved_window::SavedWindow;
 
 /// The measurements of one path, and the limits on the window that follow from them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,7 +51,10 @@ pub(super) struct PathModel {
     reverse_queue: ReverseQueue,
     /// Measures the flights of Startup. It is `None` if the window grows by a fixed factor.
     capacity: Option<Capacity>,
+    /// The window of an earlier connection, until this one has measured its own.
+    resumed: Option<SavedWindow>,
     heavy_loss: HeavyLoss,
+    loss_ceiling: LossCeiling,
     /// Bytes that may be in flight in addition to the window, to outlast a burst of random loss.
     burst_allowance: u64,
 }
@@ -71,9 +79,16 @@ impl PathModel {
             reverse_queue: ReverseQueue::default(),
             // A burst limit implies a buffer that is too small for a flight.
             capacity: (setup.max_burst_segments >= BURST_SEGMENTS).then(Capacity::default),
+            resumed: None,
             heavy_loss: HeavyLoss::default(),
+            loss_ceiling: LossCeiling::default(),
             burst_allowance: 0,
         }
+    }
+
+    /// Starts with an earlier connection's window, unless flights are not measured.
+    pub(super) fn resume(&mut self, saved: SavedWindow) {
+        self.resumed = self.capacity.as_ref().and(Some(saved));
     }
 
     /// Records an ACK-only packet, and how many such packets are missing just before it.
@@ -83,18 +98,23 @@ impl PathModel {
 
     pub(super) fn on_lost(&mut self, lost: &LostPacket) {
         self.random_loss.on_lost(lost);
+        self.resumed = None;
+        if let Some(capacity) = &mut self.capacity {
+            capacity.on_lost(lost.size);
+        }
     }
 
     /// Forgets the capacity and the burst allowance, so that the window starts from its minimum.
     pub(super) fn on_persistent_congestion(&mut self) {
-        self.capacity = None;
+        (self.capacity, self.resumed) = (None, None);
         self.burst_allowance = 0;
     }
 
-    /// Records a packet that was sent with nothing else in flight.
-    pub(super) fn start_flight(&mut self, now: Time, delivered: u64) {
-        if let Some(capacity) = &mut self.capacity {
-            capacity.start_flight(now, delivered);
+    /// Records a sent packet. `delivered` is the total bytes delivered.
+    pub(super) fn on_sent(&mut self, sent: &Sent, delivered: u64) {
+        self.resumed.take_if(|it| it.has_expired(sent.now));
+        if let (0, Some(capacity)) = (sent.inflight, &mut self.capacity) {
+            capacity.start_flight(sent.now, delivered);
         }
     }
 
@@ -134,6 +154,8 @@ impl PathModel {
     /// Updates the estimates of jitter and random loss. `has_grown` says whether the delivery rate
     /// has grown by 25%.
     pub(super) fn measure(&mut self, rs: &Rs, bbr: Estimates, has_grown: bool) {
+        self.resumed
+            .take_if(|it| bbr.state != State::Startup || it.is_ended_by(rs));
         self.delay.on_ack(rs, bbr.round_start);
         let is_probing = matches!(bbr.state, State::Startup | State::ProbeBwUp);
         self.random_loss.on_ack(rs, is_probing);
@@ -150,6 +172,9 @@ impl PathModel {
             has_grown,
         });
         self.heavy_loss.on_round(round);
+        if bbr.state != State::Startup && !rs.is_idle {
+            self.loss_ceiling.on_round(round, bbr.mtu);
+        }
     }
 
     /// Updates the queue bound, which stays at or above `min_cwnd`. Returns the new minimum RTT if
@@ -175,10 +200,24 @@ impl PathModel {
         self.queue_bound.on_ack(rs, model)
     }
 
-    /// Returns the window to which the capacity lets an ACK of Startup raise `cwnd`, or 0 if flights
-    /// are not measured.
-    pub(super) fn grow(&mut self, cwnd: u64, rs: &Rs, round_start: bool) -> u64 {
-        (self.capacity.as_mut()).map_or(0, |it| it.grow(cwnd, rs, round_start))
+    /// Returns the window after an ACK of Startup, which BBR has raised from `before` to `cwnd`.
+    pub(super) fn grow(&mut self, before: u64, cwnd: u64, rs: &Rs, round_start: bool) -> u64 {
+        self.capacity.as_mut().map_or(cwnd, |it| {
+            let grown = it.grow(before, rs, round_start);
+            cwnd.max(grown).min(it.window_limit(rs))
+        })
+    }
+
+    /// Returns whether the first flight is to be sent without pacing, to measure the capacity.
+    pub(super) fn awaits_first_flight(&self) -> bool {
+        self.resumed.is_none() && self.capacity().is_some_and(Capacity::awaits_first_flight)
+    }
+
+    /// Returns BBR's pacing rate `rate`, or that of a saved window, within the limit that heavy loss
+    /// has set.
+    pub(super) fn pacing_rate(&self, rate: u64) -> u64 {
+        rate.max(self.resumed.map_or(0, |it| it.rate()))
+            .min(self.loss_ceiling.limit())
     }
 
     pub(super) fn update_burst_allowance(&mut self, mtu: u64) {
@@ -190,10 +229,11 @@ impl PathModel {
         self.burst_allowance
     }
 
-    /// Returns BBR's window `cwnd` plus the burst allowance, within the limits that heavy loss and
-    /// the flow's own queue have set.
+    /// Returns BBR's window `cwnd` plus the burst allowance, or a saved window, within the limits that
+    /// heavy loss and the flow's own queue have set.
     pub(super) fn window(&self, cwnd: u64, mtu: u64) -> u64 {
         cwnd.saturating_add(self.burst_allowance)
+            .max(self.resumed.map_or(0, |it| it.bytes()))
             .min(self.heavy_loss.limit(mtu))
             .min(self.queue_bound.limit())
     }

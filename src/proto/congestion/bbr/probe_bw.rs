@@ -331,10 +331,9 @@ impl Bbr {
     }
 
     /// Returns whether a larger share of the bytes in flight was lost than a bandwidth probe may
-    /// lose (`IsInflightTooHigh`). Unlike in the draft, a single lost packet is never too much,
-    /// even though it is 2% or more of a window of up to fifty packets.
+    /// lose (`IsInflightTooHigh`).
     pub(super) fn is_inflight_too_high(&self, lost: u64, tx_in_flight: u64) -> bool {
-        lost > part(tx_in_flight, self.loss_thresh(), 1_000).max(self.mtu)
+        lost > part(tx_in_flight, self.loss_thresh(), 1_000)
             && !self
                 .random_loss()
                 .is_some_and(|it| it.explains(lost, tx_in_flight))

@@ -1,7 +1,7 @@
 //! Startup doubles the rate in each round trip until the pipe is full or loss is too high. Drain
 //! then removes the resulting queue (sections 5.3.1 and 5.3.2).
 
-use super::path_model::{Capacity, GROWTH};
+use super::path_model::{Capacity, PathModel};
 use super::undo::Interrupted;
 use super::{Bbr, Rs, State};
 use crate::congestion::DATA_CENTER_RTT;
@@ -26,7 +26,7 @@ impl Bbr {
     pub(in crate::congestion) fn awaits_first_flight(&self) -> bool {
         self.state == State::Startup
             && self.cwnd <= UNPACED_WINDOWS * self.initial_cwnd
-            && self.capacity().is_some_and(Capacity::awaits_first_flight)
+            && self.path().is_some_and(PathModel::awaits_first_flight)
     }
 
     /// Updates the full pipe detector once per round trip, unless the rate sample was
@@ -97,10 +97,6 @@ impl Bbr {
         self.interrupt(Interrupted::Startup);
         self.full_pipe.fill();
         self.long_term.inflight_longterm = self.bdp().max(self.short_term.inflight_latest());
-        if is_overrun {
-            // The retransmissions would overrun the path again, so undo a round trip of growth.
-            self.cwnd /= GROWTH;
-        }
     }
 
     /// Returns whether the round's losses came without a queue and could be random.

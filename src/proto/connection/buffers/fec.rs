@@ -34,6 +34,11 @@ impl Fec {
         self.schedule.get_or_insert_default()
     }
 
+    /// Returns the schedule, unless the connection has had no loss to repair.
+    pub(in crate::connection) fn active_schedule(&mut self) -> Option<&mut Schedule> {
+        self.schedule.as_deref_mut()
+    }
+
     pub(in crate::connection) fn restorer(&mut self) -> &mut Restorer {
         self.restorer.get_or_insert_default()
     }

@@ -49,6 +49,10 @@ impl Connection {
         if packets > 0 {
             self.buffers.receiver.on_rtt_sample(now);
             self.buffers.tune_sender(self.send_conditions());
+            if let Some(schedule) = self.buffers.fec.active_schedule() {
+                let latest = self.recovery.rtt().latest().unwrap_or_default();
+                schedule.spare.on_rtt(latest.saturating_sub(delay));
+            }
             if self.recovery.has_measured_pause() {
                 if timeouts > 0 {
                     // Only a new RTT sample can show that the pause is over.

@@ -2,7 +2,7 @@
 
 use super::{AckDue, Rejected};
 use crate::connection::Connection;
-use crate::fec::{Codes, Incoming, Repair, SlidingRepair};
+use crate::fec::Incoming;
 use crate::time::Time;
 use crate::trace::Event;
 use crate::wire::{Data, Offset};
@@ -15,55 +15,49 @@ impl Connection {
         id: u64,
         payload: &[u8],
     ) -> Result<AckDue, Rejected> {
-        let repair = match Repair::parse(id, payload) {
-            Some(repair) => Incoming::Block(repair),
-            None => Incoming::Sliding(SlidingRepair::parse(id, payload).ok_or(Rejected)?),
-        };
+        let repair = Incoming::parse(id, payload).ok_or(Rejected)?;
         let (range, has_memory) = (repair.range(), self.buffers.has_spare_share());
-        self.buffers.receiver.keep_history(has_memory);
+        self.buffers.keep_history();
         self.arm_housekeeping(now);
         let stream = self.buffers.receiver.buffer();
         let is_needed =
             !stream.has_received(range.clone()) && range.end <= self.buffers.receiver.edge();
-        match repair.copy() {
-            Some(copy) if is_needed => return self.on_restored(now, range.start, copy),
-            None if has_memory => {
+        let restored = match repair {
+            Incoming::Copy(start, bytes) => is_needed.then(|| vec![(start, bytes.to_vec())]),
+            _ if has_memory => {
                 // Even symbols that are not needed show that the next ones will need the history.
                 let restorer = self.buffers.fec.restorer();
-                if let Some(Some((start, bytes))) =
-                    is_needed.then(|| restorer.add(now, repair, stream))
-                {
-                    return self.on_restored(now, start, &bytes);
-                }
+                is_needed
+                    .then(|| restorer.add(now, repair, stream))
+                    .flatten()
             }
-            Some(_) | None => {}
+            _ => None,
+        };
+        let Some(restored) = restored else {
+            return Ok(AckDue::Late);
+        };
+        for (start, bytes) in restored {
+            self.on_restored(now, start, &bytes)?;
         }
-        Ok(match self.buffers.fec.codes() {
-            Some(Codes::Sliding) => AckDue::Late,
-            Some(Codes::Block) | None => AckDue::Soon,
-        })
+        // The sender repairs only when it has no more data, as if it had set PSH.
+        self.reach
+            .on_data(now, 1, Some(range.end), &mut self.timers);
+        self.expect_data(now);
+        Ok(AckDue::Now)
     }
 
-    fn on_restored(
-        &mut self,
-        now: Time,
-        offset: Offset,
-        payload: &[u8],
-    ) -> Result<AckDue, Rejected> {
+    fn on_restored(&mut self, now: Time, offset: Offset, payload: &[u8]) -> Result<(), Rejected> {
         let data = Data {
             offset,
             payload,
             tracked: u16::MAX,
         };
         self.process_data(&data, false)?;
-        // The sender repairs only when it has no more data, as if it had set PSH.
         let end = offset.plus_len(payload.len());
-        self.reach.on_data(now, 1, Some(end), &mut self.timers);
-        self.expect_data(now);
         self.buffers.fec.on_recovered();
         self.recovery
             .log()
             .record(now, || Event::Recovered(offset..end));
-        Ok(AckDue::Now)
+        Ok(())
     }
 }

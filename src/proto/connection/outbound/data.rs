@@ -57,6 +57,9 @@ impl Connection {
         self.buffers.sender.buffer().copy(range.clone(), payload);
         let len = packet.finish();
         batch.push(len);
+        if self.buffers.fec.has_schedule() {
+            self.report_to_schedule(now, plan, range.clone());
+        }
         self.on_data_sent(now, batch, len, range, flags);
         self.acks.on_data_sent(now);
         if with_ack {
@@ -69,6 +72,10 @@ impl Connection {
     fn take_range(&mut self, plan: Plan, max: usize) -> Option<Range<Offset>> {
         match plan {
             Plan::Lost => self.buffers.sender.take_lost(max),
+            Plan::LostCopy => {
+                let buffer = self.buffers.sender.buffer();
+                self.buffers.fec.schedule().take_copy(max, buffer)
+            }
             Plan::New => self.buffers.sender.take_new(max),
             Plan::TimeoutProbe => self.buffers.sender.take_oldest(max),
             Plan::Fin => Some(self.buffers.sender.end()..self.buffers.sender.end()),

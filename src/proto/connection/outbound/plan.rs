@@ -26,6 +26,8 @@ pub(super) enum Plan {
     Repair,
     /// An extra copy of the FIN, sent without waiting for the original to be declared lost.
     FinCopy,
+    /// An extra copy of a retransmission.
+    LostCopy,
     /// A PROBE packet, which carries no data and elicits an ACK.
     Liveness,
     /// An ACK without data.
@@ -47,14 +49,12 @@ impl Connection {
                 true => Some(Plan::Datagram),
                 false => data,
             };
-        let is_drained =
-            data.is_none() && self.buffers.sender.snd_nxt() == self.buffers.sender.end();
         let has_loss = self.recovery.has_recent_loss();
         let repair = has_loss
-            .then(|| self.repair_plan(now, is_drained))
+            .then(|| self.repair_plan(now, data.is_none()))
             .flatten();
         if repair.is_some() || data.is_some_and(|plan| self.is_admitted(now, plan)) {
-            return data.or(repair);
+            return repair.or(data);
         }
         if self.reach.wants_probe() && !batch.is_empty() {
             // A packet already in this batch elicits an ACK too, which makes the PROBE unnecessary.

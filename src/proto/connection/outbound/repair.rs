@@ -3,18 +3,20 @@
 //! Repair packets are numbered and congestion-controlled like any others. A packet whose data was
 //! recovered stays unacknowledged, so its loss still reaches the congestion controller (RFC 9265).
 //!
-//! They stop while a queue stands, above 15% loss, and if they are lost twice as often as packets
-//! on average, which is the sign of a policer. They also stop while more packets are late by a
-//! whole RTT than are lost, because the link's pauses then set the tail latency.
+//! They stop above 15% loss, and if they are lost twice as often as packets on average, which is the
+//! sign of a policer. They also stop while more packets are late by a whole RTT than are lost, because
+//! the link's pauses then set the tail latency.
+
+use std::ops::Range;
 
 use super::header::WithAck;
 use super::plan::{ACK_BLOCK_MAX, Plan};
 use crate::connection::Connection;
-use crate::fec::{Codes, Due, Flight, RTT_MIN};
+use crate::fec::{Due, Flight, Load, RTT_MIN};
 use crate::recovery::{Admission, Contents};
 use crate::time::{Time, Timer};
 use crate::trace::Event;
-use crate::wire::{Batch, Kind, len_u64};
+use crate::wire::{Batch, Kind, Offset, len_u64};
 
 impl Connection {
     /// Returns whether repair packets are allowed, and can save time on this path.
@@ -24,19 +26,30 @@ impl Connection {
             && !self.reach.routing.is_over_tcp()
     }
 
-    /// Plans a FEC repair packet or a copy of the FIN. Either is sent only if `is_drained` is true,
-    /// which means that no other data is queued.
+    /// Plans a FEC repair packet, or a copy of a retransmission or of the FIN. Apart from a
+    /// notice, they are sent only if `is_idle` is true, which means that no other data can be.
     #[inline(never)]
-    pub(super) fn repair_plan(&mut self, now: Time, is_drained: bool) -> Option<Plan> {
+    pub(super) fn repair_plan(&mut self, now: Time, is_idle: bool) -> Option<Plan> {
         let flight = self.flight_to_repair(now)?;
-        let schedule = self.buffers.fec.schedule();
+        let (buffer, schedule) = (self.buffers.sender.buffer(), self.buffers.fec.schedule());
         schedule.update(&flight);
-        let expected = schedule.expected_len(&flight);
-        if !is_drained || !self.has_spare_capacity(expected) {
+        let unsent = buffer.end().len_since(flight.data_end);
+        if !self.recovery.has_lost_packets() && schedule.announce(&flight, unsent) {
+            return Some(Plan::Repair);
+        }
+        if !is_idle || self.recovery.bytes_in_flight() > schedule.spare.limit() {
             return None;
         }
-        let read = |range| self.buffers.sender.buffer().slices(range).concat();
-        let (plan, len) = match self.buffers.fec.schedule().poll(&flight, read) {
+        let expected = schedule.expected_len(&flight);
+        if schedule.wants_copy(&flight, buffer) {
+            let may_send = self.has_room(flight.room) && self.is_admitted(now, Plan::LostCopy);
+            return may_send.then_some(Plan::LostCopy);
+        }
+        if unsent > 0 || !self.has_room(expected) {
+            return None;
+        }
+        let buffer = self.buffers.sender.buffer();
+        let (plan, len) = match self.buffers.fec.schedule().poll(&flight, buffer) {
             Due::Repair(len) => (Plan::Repair, len),
             Due::FinCopy => (Plan::FinCopy, 0),
             Due::At(at) => {
@@ -53,6 +66,24 @@ impl Connection {
         None
     }
 
+    /// Tells the schedule of repair about a packet that carries `data`.
+    #[inline(never)]
+    pub(super) fn report_to_schedule(&mut self, now: Time, plan: Plan, data: Range<Offset>) {
+        let schedule = self.buffers.fec.schedule();
+        match (plan, self.recovery.rtt().min_rtt()) {
+            (Plan::Lost, _) => schedule.on_retransmitted(data),
+            (Plan::New, Some(min_rtt)) if data.end == self.buffers.sender.end() => {
+                schedule.spare.on_message(Load {
+                    now,
+                    wants_repair: self.recovery.loss_rate().is_some(),
+                    delivered: self.recovery.bytes_delivered(),
+                    min_rtt,
+                });
+            }
+            _ => {}
+        }
+    }
+
     fn flight_to_repair(&self, now: Time) -> Option<Flight> {
         Some(Flight {
             now,
@@ -62,6 +93,7 @@ impl Connection {
                 true => self.buffers.sender.sent_end(),
                 false => self.buffers.sender.snd_una(),
             },
+            reported: self.buffers.sender.buffer().highest_acked(),
             data_end: self.buffers.sender.snd_nxt(),
             sent: self.buffers.sender.sent_end(),
             rtt: self.recovery.rtt().expected(),
@@ -72,10 +104,9 @@ impl Connection {
         })
     }
 
-    /// Returns whether this much repair would neither delay application data nor add to a queue.
-    fn has_spare_capacity(&self, payload: usize) -> bool {
-        !self.recovery.rtt().has_standing_queue()
-            && self.recovery.cwnd_room() >= len_u64(self.header_len() + payload) + self.mss()
+    /// Returns whether this much repair leaves room for the application's next packet.
+    fn has_room(&self, payload: usize) -> bool {
+        self.recovery.cwnd_room() >= len_u64(self.header_len() + payload) + self.mss()
             && !self.recovery.is_path_full()
             && !self.reach.path().is_changing()
             && self.buffers.has_spare_share()
@@ -95,9 +126,7 @@ impl Connection {
             return false;
         };
         let (bare, full) = (self.header_len() + reserve, self.datagram_size());
-        let with_ack = self.buffers.fec.codes() == Some(Codes::Sliding)
-            && self.acks.is_pending()
-            && len_u64(bare) + ACK_BLOCK_MAX <= full.into();
+        let with_ack = self.acks.is_pending() && len_u64(bare) + ACK_BLOCK_MAX <= full.into();
         let size = if with_ack { full.into() } else { bare };
         let Some(room) = batch.room(size).filter(|room| room.len() >= size) else {
             return false;

@@ -51,7 +51,7 @@ fn endless_gap_grows_window_by_bounded_amount() {
     let capped = Config::default().with_receive_window_max(1 << 20);
     for (config, read, bound) in [
         (Config::default(), 0, 256 << 10),
-        (Config::default(), 512 << 10, 4 << 20),
+        (Config::default(), 512 << 10, 32 << 20),
         (capped, 512 << 10, 1 << 20),
     ] {
         let (window, memory) = after_endless_gap(config, read);

@@ -1,15 +1,16 @@
 //! Tests forward error correction. The integration tests measure its effect.
 
 use super::*;
-use crate::fec::{Codes, Encoder, SlidingRepair};
+use crate::fec::sparse::SparseRepair;
+use crate::fec::{Codes, SlidingRepair};
 use crate::limits::REPAIR_DECODES_PER_SECOND;
 use crate::wire::{Kind, PacketBuilder};
 
 /// Returns a pair whose client has lost one of its twenty packets.
 fn lossy_pair() -> Pair {
     let mut pair = Pair::open(Config::default());
-    pair.client.buffers.fec.enable(Codes::Sliding);
-    pair.server().buffers.fec.enable(Codes::Sliding);
+    pair.client.buffers.fec.enable(Codes::Sparse);
+    pair.server().buffers.fec.enable(Codes::Sparse);
     for number in 0..20 {
         if number == 10 {
             lose_data(&mut pair, 1);
@@ -46,11 +47,7 @@ fn fec_recovers_lost_tail_within_one_rtt() {
 
 #[test]
 fn fec_packet_flood_costs_bounded_memory_and_cpu() {
-    assert_flood_is_bounded(|start| {
-        let mut encoder = Encoder::new(start, vec![1; 128], 128, 0.1).unwrap();
-        let (header, symbols) = encoder.take(140).unwrap();
-        [&header, symbols].concat()
-    });
+    assert_flood_is_bounded(|_| SparseRepair::encode(&[&[1; 64]], 5, 400).unwrap().remove(0));
     assert_flood_is_bounded(|start| {
         SlidingRepair::encode(start, &[1; 16], 48, 0)
             .unwrap()
@@ -65,7 +62,7 @@ fn assert_flood_is_bounded(payload: fn(Offset) -> Vec<u8>) {
     for _ in 0..2_000 {
         pair.now += Duration::from_micros(500);
         let start = pair.server().buffers.receiver.rcv_nxt();
-        let mut buffer = [0; 256];
+        let mut buffer = [0; 512];
         let mut packet = PacketBuilder::new(&mut buffer, Kind::Dgram, Some(cid(22)), number);
         packet.offset(start.get() | 1 << 63);
         packet.payload(&payload(start));

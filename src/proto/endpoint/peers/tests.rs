@@ -16,6 +16,7 @@ fn process(peer: u32, incarnation: u64) -> Key {
 
 fn metrics(peer: u32, rtt_millis: u64, lost: u16) -> PathMetrics {
     PathMetrics {
+        window: None,
         peer: ip(peer),
         local: None,
         min_rtt: Duration::from_millis(rtt_millis),
@@ -32,7 +33,7 @@ fn table_of_peers_is_bounded_in_size_and_age() {
         peers.add_metrics(Time::ZERO, process(peer, 3), metrics(peer, 80, 5));
     }
     assert_eq!([peers.entries.len(), peers.order.len()], [ENTRIES_MAX; 2]);
-    let hint = |now| peers.hint(now, ip(4_999), None).map(|it| it.0);
+    let mut hint = |now| peers.hint(now, ip(4_999), None).map(|it| it.0);
     assert_eq!(hint(Time::ZERO), Some(metrics(4_999, 80, 5)));
     assert_eq!(hint(Time::ZERO + PATH_CACHE_LIFE), None);
 }

@@ -26,7 +26,7 @@ struct Receiver {
 
 impl Receiver {
     fn on_data(&mut self, range: Range<usize>) {
-        self.stream.keep_history(true);
+        self.stream.keep_history(1 << 20);
         self.stream
             .insert(at(range.start), &content(range), Offset::MAX)
             .unwrap();
@@ -126,9 +126,9 @@ fn inconsistent_sliding_packets_are_refused() {
         let header = [len, selector, 0].map(u16::to_be_bytes).concat();
         SlidingRepair::parse(u64::MAX, &[header, vec![0; data]].concat()).is_some()
     };
-    assert!(is_valid((4_096, SELECTOR, 512)) && !is_valid((100, 513, 16)));
+    assert!(is_valid((4_096, SLIDING, 512)) && !is_valid((100, 513, 16)));
     for (len, data) in [(0, 16), (4_097, 16), (100, 0), (100, 17), (100, 528)] {
-        assert!(!is_valid((len, SELECTOR, data)), "{len}, {data}");
+        assert!(!is_valid((len, SLIDING, data)), "{len}, {data}");
     }
 }
 

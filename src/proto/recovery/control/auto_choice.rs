@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Control;
 use crate::congestion::{
-    Algorithm, Bbr, Congestion, Controller, Cubic, DATA_CENTER_RTT, LOCAL_RTT,
+    Algorithm, Bbr, Congestion, Controller, Cubic, DATA_CENTER_RTT, LOCAL_RTT, SavedWindow,
 };
 use crate::recovery::in_flight::Counts;
 use crate::recovery::rtt::RttEstimator;
@@ -80,6 +80,21 @@ impl Control {
             return true;
         }
         false
+    }
+
+    /// Returns the window that a later connection may start with.
+    pub(in crate::recovery) fn save_window(&self, now: Time) -> Option<SavedWindow> {
+        match &self.controller {
+            Algorithm::Bbr(bbr) if self.has_chosen_bbr() => bbr.save(now),
+            _ => None,
+        }
+    }
+
+    /// Lets an undecided `Auto` start with BBR, and the window of an earlier connection.
+    pub(in crate::recovery) fn resume_window(&mut self, saved: SavedWindow) {
+        if matches!(self.controller, Algorithm::Auto(_)) {
+            self.switch_to(Algorithm::Bbr(Box::new(Bbr::resumed(self.setup, saved))));
+        }
     }
 
     fn has_chosen_cubic(&self) -> bool {

@@ -111,8 +111,8 @@ impl Receiver {
         self.buffer.end_receive_batch();
     }
 
-    /// Sets whether recently read bytes are retained for FEC decoding.
-    pub(crate) fn keep_history(&mut self, keep: bool) {
-        self.buffer.keep_history(keep);
+    /// Retains the last `bytes` that were read for FEC decoding.
+    pub(crate) fn keep_history(&mut self, bytes: usize) {
+        self.buffer.keep_history(bytes);
     }
 }

@@ -13,6 +13,8 @@ const HELD_MULTIPLE: u64 = 2;
 /// The window is at most this multiple of all that the application has read. That bounds it for a
 /// peer that never fills a gap.
 const READ_MULTIPLE: u64 = 8;
+/// A lead that data behind a gap has earned is at most this multiple of all that was really read.
+const AWAITED_MULTIPLE: u64 = 64;
 /// A lead may reach this many initial windows after any read, because an early gap stops reading.
 const INITIAL_MULTIPLE: u64 = 4;
 /// The smallest window that memory pressure leaves, in bytes. A few packets keep the stream moving.
@@ -172,16 +174,25 @@ impl Receiver {
     #[inline(never)]
     fn update_lead(&mut self, account: &mut Account) {
         let (read, tuned) = (self.read_offset(), self.window() - self.lead.replace(0));
-        let earned = read.get().saturating_mul(READ_MULTIPLE);
+        // Data behind a gap counts as read while the application waits for it.
+        let awaited = match read == self.rcv_nxt() {
+            true => self.highest(),
+            false => read,
+        };
+        let earned = (awaited.get().saturating_mul(READ_MULTIPLE))
+            .min(read.get().saturating_mul(AWAITED_MULTIPLE));
         let most = earned.max(INITIAL_MULTIPLE * self.tuner.initial());
-        let wanted = match self.half.final_size() {
-            None => self
-                .lead
-                .wanted_window(read, self.rcv_nxt(), self.highest()),
-            Some(_) => 0,
+        // Credit cannot be taken back, so the peer may fill all that was offered.
+        let (wanted, offered) = match self.half.final_size() {
+            None => (
+                self.lead
+                    .wanted_window(read, self.rcv_nxt(), self.highest()),
+                self.edge(),
+            ),
+            Some(_) => (0, self.highest()),
         };
         let wanted = wanted.min(most).min(self.tuner.max()).saturating_sub(tuned);
-        let lead = account.reserve_lead(wanted, self.highest().since(read.plus(tuned)));
+        let lead = account.reserve_lead(wanted, offered.since(read.plus(tuned)));
         self.lead.replace(lead);
         self.credit.set_window(tuned + lead);
     }

@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::congestion::AckSample;
 use crate::congestion::bbr::Rs;
-use crate::congestion::bbr::arithmetic::{bytes_in, percent, rate_of};
+use crate::congestion::bbr::arithmetic::{UNBOUNDED, bytes_in, percent, rate_of};
 use crate::time::Time;
 
-pub(in crate::congestion::bbr) const GROWTH: u64 = 8;
+const GROWTH: u64 = 8;
 /// A shorter flight says more about the jitter than about the rate. This is half an initial window.
 const FLIGHT_BYTES_MIN: u64 = 8_000;
 /// The error of the clock and of the minimum RTT, which is added to the time of each flight.
@@ -29,6 +29,11 @@ const QUEUING_PARTS: u32 = 10;
 const BOTTLENECK_GAIN: u64 = 125;
 /// The pacing rate in percent of a rate that may be below the bottleneck's.
 const SEARCH_GAIN: u64 = 200;
+/// A bucket has run out if the rate has fallen to one part in this many, and a queue exceeds the
+/// minimum RTT by this much. The window is then at most this many BDPs.
+const REFUTED_PARTS: u64 = 4;
+const LONG_QUEUE: Duration = Duration::from_millis(50);
+const QUEUED_BDPS: u64 = 3;
 /// Loss is heavy above this percentage of the delivered bytes. Those count as at least the
 /// following number, so that a few early losses are not heavy.
 const HEAVY_LOSS: u64 = 10;
@@ -43,6 +48,8 @@ const OVERRUN_DELIVERED_MIN: u64 = 250_000;
 pub(in crate::congestion::bbr) struct Capacity {
     flight: Option<FlightStart>,
     estimate: Option<Estimate>,
+    /// The highest rate of any estimate.
+    highest: u64,
     /// The window to which the ACKs of this round trip may raise it.
     window_max: u64,
     /// The total bytes delivered and lost.
@@ -97,6 +104,7 @@ impl Capacity {
         let rate = rate_of(bytes.saturating_sub(mtu), time);
         let is_better = |it: Estimate| rate > it.rate || bytes >= it.bytes;
         if bytes >= FLIGHT_BYTES_MIN && self.estimate.is_none_or(is_better) {
+            self.highest = self.highest.max(rate);
             self.estimate = Some(Estimate {
                 rate,
                 bytes,
@@ -115,8 +123,29 @@ impl Capacity {
         }
         let growth = rs.newly_acked.saturating_mul(GROWTH - 1);
         self.window_max = self.window_max.saturating_add(growth);
-        let bdp = (self.estimate).map_or(0, |it| bytes_in(it.rate, rs.lowest_rtt));
-        cwnd.max(bdp.min(self.window_max))
+        // A token bucket lets a short flight pass at the rate of the line.
+        let bdp = |it: Estimate| bytes_in(it.rate, rs.lowest_rtt).min(it.bytes * GROWTH);
+        cwnd.max(self.estimate.map_or(0, bdp).min(self.window_max))
+    }
+
+    /// Returns the most that the window may be. Once a shaper's bucket has run out, the window that
+    /// the first flights have earned would only lengthen its queue.
+    pub(super) fn window_limit(&self, rs: &Rs) -> u64 {
+        let is_queued = rs.rtt > Some(2 * rs.lowest_rtt + LONG_QUEUE);
+        let estimate =
+            (self.estimate).filter(|it| is_queued && it.rate < self.highest / REFUTED_PARTS);
+        estimate.map_or(UNBOUNDED, |it| {
+            bytes_in(it.rate, rs.lowest_rtt).saturating_mul(QUEUED_BDPS)
+        })
+    }
+
+    /// Returns the capacity, unless heavy loss has refuted it.
+    pub(in crate::congestion::bbr) fn rate(&self) -> Option<u64> {
+        Some(self.estimate.filter(|_| !self.has_heavy_loss())?.rate)
+    }
+
+    pub(super) fn on_lost(&mut self, size: u64) {
+        self.lost += size;
     }
 
     /// Returns the pacing rate that the capacity allows, or 0 if it is unknown.
@@ -133,13 +162,18 @@ impl Capacity {
         self.lost > percent(self.delivered.max(OVERRUN_DELIVERED_MIN), OVERRUN_LOSS)
     }
 
+    /// Like [`Capacity::is_overrun`], on less evidence.
+    pub(in crate::congestion::bbr) fn loses_a_third(&self) -> bool {
+        self.lost > percent(self.delivered.max(DELIVERED_MIN), OVERRUN_LOSS)
+    }
+
     fn has_heavy_loss(&self) -> bool {
         self.lost > percent(self.delivered.max(DELIVERED_MIN), HEAVY_LOSS)
     }
 
     /// Returns whether the first flight is still to be measured. It must not be paced, or it would
     /// show only the pacing rate.
-    pub(in crate::congestion::bbr) fn awaits_first_flight(&self) -> bool {
+    pub(super) fn awaits_first_flight(&self) -> bool {
         self.estimate.is_none() && !self.has_heavy_loss()
     }
 }

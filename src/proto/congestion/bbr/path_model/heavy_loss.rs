@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::random_loss::Round;
 use crate::congestion::bbr::arithmetic::{UNBOUNDED, percent};
 use crate::congestion::bbr::short_term::BETA;
 
@@ -18,17 +19,6 @@ const ROUND_LOSS_MAX: f64 = 0.4;
 /// The minimum window of RFC 9002 s7.2.
 const PACKETS_MIN: u64 = 2;
 
-/// What one round trip has shown.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Round {
-    pub(super) packets: u64,
-    /// The fraction of the packets that was lost.
-    pub(super) loss: f64,
-    /// The highest rate of random loss for which there is evidence.
-    pub(super) random_loss: f64,
-    pub(super) has_queue: bool,
-}
-
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct HeavyLoss {
     average: f64,
@@ -37,12 +27,12 @@ pub(super) struct HeavyLoss {
 
 impl HeavyLoss {
     pub(super) fn on_round(&mut self, round: Round) {
-        self.average += (round.loss.min(ROUND_LOSS_MAX) - self.average) * GAIN;
+        self.average += (round.tally.rate().min(ROUND_LOSS_MAX) - self.average) * GAIN;
         // The random loss of a few round trips can be twice its mean.
         let excess = self.average - 2.0 * round.random_loss;
         self.packets_max = if !round.has_queue || excess < HEAVY / 2.0 {
             None
-        } else if excess > HEAVY && round.loss > 0.0 {
+        } else if excess > HEAVY && round.tally.rate() > 0.0 {
             let packets = self.packets_max.unwrap_or(UNBOUNDED).min(round.packets);
             Some(percent(packets, BETA).max(PACKETS_MIN))
         } else {

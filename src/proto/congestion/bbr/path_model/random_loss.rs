@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 
 use super::ack_loss::AckLoss;
 use super::delay::Buffer;
-use super::heavy_loss::Round;
 use super::tally::{MEMORY_PACKETS, Tally};
 use crate::congestion::bbr::Rs;
 use crate::congestion::bbr::arithmetic::{float, whole};
@@ -66,6 +65,17 @@ pub(super) struct RoundEnd {
     pub(super) is_startup: bool,
     /// Whether the delivery rate has grown by 25%.
     pub(super) has_grown: bool,
+}
+
+/// What one round trip has shown.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Round {
+    pub(super) packets: u64,
+    pub(super) tally: Tally,
+    pub(super) seconds: f64,
+    /// The highest rate of random loss for which there is evidence.
+    pub(super) random_loss: f64,
+    pub(super) has_queue: bool,
 }
 
 /// The estimate of random loss, and the loss history on which it rests.
@@ -159,7 +169,8 @@ impl RandomLoss {
         self.rate = self.estimate(&end);
         Round {
             packets: whole((round.all / mtu).ceil()),
-            loss: round.rate(),
+            tally: round,
+            seconds: time,
             random_loss: self.rate.max(self.acks.evidence()),
             has_queue: !self.was_empty,
         }

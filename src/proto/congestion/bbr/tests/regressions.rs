@@ -394,12 +394,12 @@ fn app_limited_flow_has_bounded_window() {
     assert!((50_000..=200_000).contains(&cwnd), "{cwnd}");
 }
 
-/// In s2n-quic #1543, a single loss ended a bandwidth probe, because one packet is more than the 2%
-/// loss threshold of a small window.
+/// One packet is more than the 2% loss threshold of a small window. A flow that ignored it would take
+/// twice its share beside several TCP flows.
 #[test]
-fn single_loss_does_not_end_bandwidth_probe() {
+fn single_loss_ends_the_bandwidth_probe_of_a_small_window() {
     let path = Path::new(20 * MTU * 50, 20 * MS, 10 * 20 * MTU);
-    for (count, ends) in [(1, false), (2, true)] {
+    for (count, ends) in [(0, false), (1, true)] {
         let mut flow = flow_in(State::ProbeBwUp, path.clone());
         for lost in 1..=count {
             let packet = lost_packet(&flow, 2 * lost, 20 * MTU, lost * MTU);

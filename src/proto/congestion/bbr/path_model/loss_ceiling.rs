@@ -1,0 +1,57 @@
+//! Paces at little more than the mean delivery rate while loss is heavy, as it is behind a policer.
+//!
+//! A policer's bucket lets bursts through at the rate of the line, and BBR keeps the highest rate
+//! that it has seen. No queue and no RTT then tell it that it sends too much.
+
+use serde::{Deserialize, Serialize};
+
+use super::random_loss::Round;
+use super::tally::Tally;
+use crate::congestion::bbr::arithmetic::{UNBOUNDED, float, whole};
+
+/// The loss that the flow may cause, beyond the random loss.
+const CEILING: f64 = 0.1;
+/// The ceiling behind a queue, whose loss `heavy_loss` handles. No ceiling is higher.
+const CEILING_MAX: f64 = 0.5;
+/// The limit ends when the loss falls below this fraction of the ceiling.
+const END: f64 = 0.25;
+/// A round trip without loss raises the limit by this factor, which is faster than the mean follows.
+const RISE: f64 = 1.05;
+/// The means cover this many packets, or that many round trips if those are more.
+const MEMORY_PACKETS: f64 = 64.0;
+const MEMORY_ROUNDS: f64 = 4.0;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct LossCeiling {
+    recent: Tally,
+    /// The duration of the round trips in `recent`.
+    seconds: f64,
+    /// The limit in bytes per second.
+    limit: Option<u64>,
+}
+
+impl LossCeiling {
+    pub(super) fn on_round(&mut self, round: Round, mtu: u64) {
+        let memory = (MEMORY_PACKETS * float(mtu)).max(MEMORY_ROUNDS * round.tally.all);
+        let kept = memory / self.recent.all.max(memory);
+        self.recent = self.recent.blend(kept, round.tally);
+        self.seconds = self.seconds * kept + round.seconds;
+        let ceiling = match round.has_queue {
+            true => CEILING_MAX,
+            false => (CEILING + round.random_loss).min(CEILING_MAX),
+        };
+        let delivered = (self.recent.all - self.recent.lost) / self.seconds;
+        let limit = whole(delivered / (1.0 - ceiling)).max(mtu);
+        self.limit = match self.limit {
+            None => (!self.recent.is_within(ceiling)).then_some(limit),
+            Some(_) if self.recent.rate() < ceiling * END => None,
+            Some(old) if round.tally.lost == 0.0 => Some(limit.max(whole(float(old) * RISE))),
+            Some(_) => Some(limit),
+        };
+    }
+
+    /// Returns the highest pacing rate.
+    pub(super) fn limit(&self) -> u64 {
+        self.limit.unwrap_or(UNBOUNDED)
+    }
+}
