@@ -243,8 +243,8 @@ impl Reach {
     }
 
     #[inline]
-    pub(crate) fn on_data_sent(&mut self, has_received_data: bool) {
-        self.probes.idle.on_data_sent(has_received_data);
+    pub(crate) fn on_data_sent(&mut self, has_received_data: bool, is_fin: bool) {
+        self.probes.idle.on_data_sent(has_received_data, is_fin);
     }
 
     pub(crate) fn on_datagram(&mut self, now: Time, is_sent: bool) {

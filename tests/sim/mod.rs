@@ -21,6 +21,7 @@ mod idle;
 mod liveness;
 mod loss;
 mod memory_pressure;
+mod metered;
 mod never_worse;
 mod overload;
 mod partition;

@@ -95,7 +95,7 @@ impl Connection {
             self.stats.on_retransmitted(len_u64(range_len(&data)));
         }
         self.buffers.datagrams.on_stream_sent();
-        self.reach.on_data_sent(self.arrived() > 0);
+        self.reach.on_data_sent(self.arrived() > 0, flags.fin);
         self.arm_housekeeping(now);
         let contents = Contents {
             data,

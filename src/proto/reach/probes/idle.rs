@@ -10,6 +10,9 @@
 //! | A request awaits its response | 1 s, doubling up to the interval |
 //! | A [`feed`] has stopped | 1.25 s, once |
 //! | The last probe was not answered | 1 s, doubling up to four intervals |
+//!
+//! A write counts as a request only while the peer tends to respond. A sensor's readings would
+//! otherwise cost three probes each.
 
 use std::time::Duration;
 
@@ -24,6 +27,10 @@ use crate::time::{Nanos, Time};
 const FIRST_DELAY: Nanos = Nanos::of(Duration::from_secs(1));
 /// While probes go unanswered, their delay doubles up to this multiple of the configured interval.
 const BACKOFF_INTERVALS: u64 = 4;
+/// How many requests may go without a response on a new connection, before its writes no longer count
+/// as requests. Each response allows one more, up to the maximum.
+const CREDIT_INITIAL: u8 = 2;
+const CREDIT_MAX: u8 = 8;
 /// Deadlines are rounded up to a grid with about this many steps per delay, so that connections
 /// share wakeups. A coarser grid would send so many probes at once that they overflow a default
 /// socket buffer.
@@ -43,6 +50,9 @@ pub(in crate::reach) struct IdleProbe {
     /// The number of probes sent since this side's last request, or `None` if no response is
     /// expected.
     since_request: Option<u8>,
+    /// How many more requests get early probes if none gets a response. A request has gone without
+    /// one if a probe separates it from the next, so the writes of one request count once.
+    credit: u8,
     /// Whether data sent by this side is treated as a request that expects a response. This is true
     /// for the client, and for a server that sent data before it received any.
     is_requester: bool,
@@ -57,6 +67,7 @@ impl IdleProbe {
             sent_at: Time::ZERO,
             unanswered: 0,
             since_request: None,
+            credit: CREDIT_INITIAL,
             is_requester: is_client,
             feed: Feed::default(),
         }
@@ -103,17 +114,27 @@ impl IdleProbe {
         }
     }
 
-    pub(in crate::reach) fn on_data_sent(&mut self, has_received_data: bool) {
+    /// Records a DATA packet. One with `is_fin` is always a request, because no write follows it.
+    pub(in crate::reach) fn on_data_sent(&mut self, has_received_data: bool, is_fin: bool) {
         self.is_requester |= !has_received_data;
-        if self.is_requester && self.since_request.replace(0) != Some(0) {
-            self.feed.on_request();
-            self.update_delay();
+        if !self.is_requester {
+            return;
         }
+        let earlier = self.since_request.replace(0);
+        if earlier != Some(0) {
+            self.feed.on_request();
+        } else if !is_fin {
+            return;
+        }
+        let is_ignored = earlier.is_some_and(|probes| probes > 0);
+        self.credit = (self.credit.saturating_sub(is_ignored.into())).max(is_fin.into());
+        self.update_delay();
     }
 
     #[inline]
     pub(in crate::reach) fn on_data_received(&mut self, now: Time) {
         if self.since_request.take().is_some() {
+            self.credit = CREDIT_MAX.min(self.credit + 1);
             self.feed.on_response(now);
             self.update_delay();
         }
@@ -132,7 +153,8 @@ impl IdleProbe {
 
     fn update_delay(&mut self) {
         let doubled = |times: u8| FIRST_DELAY.min(self.idle_delay) * (1 << times.min(24));
-        self.delay = match (self.unanswered, self.since_request) {
+        let since_request = self.since_request.filter(|_| self.credit > 0);
+        self.delay = match (self.unanswered, since_request) {
             (0, None) if self.feed.is_steady() => Nanos::of(feed::PAUSE_MAX).min(self.idle_delay),
             (0, None) => self.idle_delay,
             (0, Some(probes)) => doubled(probes).min(self.idle_delay),
