@@ -107,6 +107,19 @@ fn render(totals: &Totals) -> String {
         "Stream bytes retransmitted",
         totals.bytes_retransmitted,
     );
+    let udp = totals.udp;
+    counter("udp_sent_bytes", "UDP payload sent", udp.bytes_sent);
+    counter("udp_sent_packets", "UDP packets sent", udp.packets_sent);
+    counter(
+        "udp_received_bytes",
+        "UDP payload received",
+        udp.bytes_received,
+    );
+    counter(
+        "udp_received_packets",
+        "UDP packets received",
+        udp.packets_received,
+    );
     counter("sent_packets", "Packets sent", totals.packets_sent);
     counter("lost_packets", "Packets declared lost", totals.packets_lost);
     counter("failovers", "Moves to another route", totals.failovers);

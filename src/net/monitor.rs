@@ -19,6 +19,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aqueduct_proto::connection::Info;
+pub use aqueduct_proto::connection::UdpTraffic;
 
 pub use crate::runtime::totals::{CloseKind, Direction, Totals};
 use crate::runtime::{self, ConnectionRef, Shard, Watched};

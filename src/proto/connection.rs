@@ -88,6 +88,7 @@ pub use event::{CloseRecord, LastAck};
 pub(crate) use inbound::Ingress;
 pub use info::Info;
 pub use info::Load;
+pub use info::UdpTraffic;
 pub use memory::Eviction;
 pub use packed::Packed;
 pub use receive_limit::Inflow;

@@ -150,6 +150,7 @@ fn forged_packets_are_rejected_without_effect() {
         packet[at] ^= 1 << rng.below(8);
         path.sim.inject(from, path.server, &packet);
         path.sim.run_for(Duration::ZERO);
+        before.udp.on_received(1, packet.len());
     }
     before.packets_rejected += count;
     assert_eq!(
@@ -196,6 +197,7 @@ fn replayed_packets_have_no_effect() {
         for packet in sealed(&up) {
             path.sim.inject(from, path.server, &packet);
             before.packets_duplicate += 1;
+            before.udp.on_received(1, packet.len());
         }
     }
     path.sim.run_for(Duration::ZERO);

@@ -1,8 +1,9 @@
-//! What a quiet feed costs on a metered link.
+//! What a quiet feed costs on a metered link, and the counters that show it.
 
 use std::time::Duration;
 
-use aqueduct::sim::{ConnectionKey, Io, Link, seeds};
+use aqueduct::sim::apps::{Ending, Transfer};
+use aqueduct::sim::{ConnectionKey, Io, Link, Loss, seeds};
 
 use crate::sim::{Pair, ms, secs};
 
@@ -90,5 +91,35 @@ fn waiting_client_reveals_its_new_port_within_two_seconds() {
         let (read, server) = (pair.sim.report(key).read, pair.peer(key));
         write(&mut pair, server, secs(2));
         assert_eq!(pair.sim.report(key).read, read + 100, "{name}");
+    }
+}
+
+#[test]
+fn udp_counters_equal_those_of_the_link() {
+    for seed in seeds(1, 10) {
+        let link = Link::new().delay(ms(40)).rate_bits(1_000_000);
+        let faults = link.loss(Loss::random(0.05)).duplicate(0.02, 1);
+        let mut pair = Pair::new(seed, faults);
+        let app = |own, peer| {
+            Transfer::send(100_000)
+                .label(own)
+                .expecting(peer)
+                .ending(Ending::Stay)
+        };
+        pair.listen(move || app(2, 1));
+        let key = pair.connect(app(1, 2));
+        pair.sim.run_for(secs(60));
+        assert_eq!(pair.sim.report(key).read, 100_000);
+        let udp = pair.sim.info(key).expect("it is open").udp;
+        let up = pair.sim.link_stats(pair.client, pair.server);
+        let down = pair.sim.link_stats(pair.server, pair.client);
+        assert_eq!(
+            (udp.packets_sent, udp.bytes_sent),
+            (up.entered, up.entered_bytes)
+        );
+        assert_eq!(
+            (udp.packets_received, udp.bytes_received),
+            (down.delivered, down.delivered_bytes)
+        );
     }
 }

@@ -178,7 +178,8 @@ impl Client {
                 ..Test::new(transport, load, (&received, sent), (&idle, loaded))
             });
         }
-        Ok(())
+        // The response follows what is still queued on the path, so the run's traffic includes that.
+        pings(echo, Duration::ZERO, |count| count == 1).map(drop)
     }
 }
 

@@ -17,6 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aqueduct::monitor::Monitor;
 use aqueduct::{Config, Endpoint, EndpointBuilder, EndpointConfig};
 
 use self::report::Report;
@@ -172,6 +173,7 @@ fn measure(options: &Options, report: &mut Report) -> Result<(), Error> {
     };
     let builder = options.buffers.builder(options.keys.config()?);
     let measured = client::measure(&plan, builder, report);
+    report.udp = Monitor::process().totals().udp;
     report.diagnoses.extend(diagnosis::of(&report.tests));
     measured?;
     let Some(path) = &options.svg else {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use aqueduct::monitor::UdpTraffic;
 use serde::Serialize;
 
 use super::protocol::{Direction, INTERVALS, Load, Received, Sent, WARM_UP_INTERVALS};
@@ -13,6 +14,8 @@ pub(super) struct Report {
     server: String,
     pub(super) tests: Vec<Test>,
     pub(super) diagnoses: Vec<Diagnosis>,
+    /// This host's UDP traffic in the whole run.
+    pub(super) udp: UdpTraffic,
     /// Why the command failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<String>,
@@ -138,6 +141,7 @@ impl Report {
             server: server.to_owned(),
             tests: Vec::new(),
             diagnoses: Vec::new(),
+            udp: UdpTraffic::default(),
             error: None,
         }
     }
@@ -179,6 +183,14 @@ impl fmt::Display for Report {
                 time(test.loaded_rtt_ms.map(|it| it.median)),
                 time(test.loaded_rtt_ms.map(|it| it.p95)),
                 (test.loss_percent).map_or("-".to_owned(), |it| format!("{it:.1}%")),
+            )?;
+        }
+        if !self.tests.is_empty() {
+            let udp = self.udp;
+            writeln!(
+                f,
+                "UDP payload: sent {} bytes in {} packets, received {} in {}",
+                udp.bytes_sent, udp.packets_sent, udp.bytes_received, udp.packets_received
             )?;
         }
         for diagnosis in &self.diagnoses {

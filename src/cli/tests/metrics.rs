@@ -35,6 +35,17 @@ fn receive_and_tunnel_count_connections_without_naming_peers() {
             text.contains("\naqueduct_connections_accepted_total 1\n"),
             "{text}"
         );
+        for name in [
+            "sent_bytes",
+            "sent_packets",
+            "received_bytes",
+            "received_packets",
+        ] {
+            let (_, value) = text
+                .split_once(&format!("\naqueduct_udp_{name}_total "))
+                .unwrap();
+            assert!(!value.starts_with('0'), "{text}");
+        }
         assert!(!text.contains("127.0.0.1"), "{text}");
         assert!(get(http, "/").contains("404 Not Found"));
     }

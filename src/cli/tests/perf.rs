@@ -35,6 +35,12 @@ fn both_transports_and_directions_are_measured_and_plotted() {
             "{test}"
         );
     }
+    // Each direction has carried at least what was counted as goodput.
+    for (test, way) in tests.iter().zip(["sent", "received"]) {
+        let udp = |unit| report["udp"][format!("{unit}_{way}")].as_f64().unwrap();
+        let counted = test["goodput_mbps"].as_f64().unwrap() * 1e6 / 8.0 * 0.75;
+        assert!(udp("bytes") > counted && udp("packets") > 0.0, "{report}");
+    }
     assert_eq!(
         [0, 1].map(|at| &report["diagnoses"][at]["limit"]),
         ["application"; 2],

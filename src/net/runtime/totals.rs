@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use aqueduct_proto::connection::Info;
+use aqueduct_proto::connection::{Info, UdpTraffic};
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::wire::Transport;
 
@@ -106,6 +106,9 @@ pub struct Totals {
     pub bytes_received: u64,
     /// Stream bytes retransmitted.
     pub bytes_retransmitted: u64,
+    /// All UDP traffic. This includes the packets that belong to no connection, such as a listener's
+    /// SYNs and SYNACKs.
+    pub udp: UdpTraffic,
     /// Numbered packets sent.
     pub packets_sent: u64,
     /// Packets declared lost.
@@ -143,6 +146,7 @@ impl Totals {
         self.bytes_sent += info.bytes_sent;
         self.bytes_received += info.bytes_received;
         self.bytes_retransmitted += info.bytes_retransmitted;
+        self.udp += info.udp;
         self.packets_sent += info.packets_sent;
         self.packets_lost += info.packets_lost;
         self.failovers += u64::from(info.failovers);
@@ -154,6 +158,7 @@ impl Totals {
         self.bytes_sent += past.bytes_sent;
         self.bytes_received += past.bytes_received;
         self.bytes_retransmitted += past.bytes_retransmitted;
+        self.udp += past.udp;
         self.packets_sent += past.packets_sent;
         self.packets_lost += past.packets_lost;
         self.failovers += past.failovers;

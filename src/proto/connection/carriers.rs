@@ -37,6 +37,22 @@ impl Connection {
         }
     }
 
+    /// Counts packets that have left on a carrier.
+    #[inline(always)]
+    pub(crate) fn count_sent(&mut self, carrier: Carrier, packets: usize, bytes: usize) {
+        if carrier.transport() == Transport::Udp {
+            self.stats.on_udp_sent(packets, bytes);
+        }
+    }
+
+    /// Counts packets that have arrived on a carrier, whether valid or not.
+    #[inline(always)]
+    pub(crate) fn count_received(&mut self, carrier: Carrier, packets: usize, bytes: usize) {
+        if carrier.transport() == Transport::Udp {
+            self.stats.on_udp_received(packets, bytes);
+        }
+    }
+
     // --- UDP ---
 
     /// Returns the number of probe timeouts since the peer last acknowledged a packet.

@@ -1,11 +1,14 @@
 //! Connection statistics, like `TCP_INFO`.
 
 use std::fmt;
+use std::ops::AddAssign;
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use crate::connection::tcp_state::TcpState;
 use crate::recovery::EcnState;
-use crate::wire::Transport;
+use crate::wire::{Transport, len_u64};
 
 impl fmt::Display for TcpState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -98,6 +101,9 @@ pub struct Info {
     pub bytes_received: u64,
     /// Bytes received but not yet consumed by `read`.
     pub bytes_unread: u64,
+    /// The UDP traffic of the connection, which is what a metered link bills apart from the IP and UDP
+    /// headers. An accepted connection lacks the SYNs and SYNACKs that preceded it.
+    pub udp: UdpTraffic,
     /// Numbered packets sent.
     pub packets_sent: u64,
     /// Numbered packets received, excluding duplicates.
@@ -161,6 +167,50 @@ pub struct Info {
     /// Datagrams that the kernel dropped because the receive buffer of this connection's socket was
     /// full. The kernel counts a GRO batch once, so this is an estimate if datagrams arrive in batches.
     pub socket_drops: u64,
+}
+
+/// Counts UDP packets of every kind: data, retransmissions, repair, ACKs, probes and handshakes.
+///
+/// The bytes are UDP payload. Each packet has 28 more bytes of headers over IPv4, and 48 over IPv6.
+/// Traffic over the TCP fallback is not included.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UdpTraffic {
+    /// Bytes sent.
+    pub bytes_sent: u64,
+    /// Packets sent.
+    pub packets_sent: u64,
+    /// Bytes received, including those of duplicate and invalid packets.
+    pub bytes_received: u64,
+    /// Packets received, including duplicate and invalid ones.
+    pub packets_received: u64,
+}
+
+impl UdpTraffic {
+    /// Counts packets that were sent. The sums wrap, which spares each packet an overflow check.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn on_sent(&mut self, packets: usize, bytes: usize) {
+        self.packets_sent = self.packets_sent.wrapping_add(len_u64(packets));
+        self.bytes_sent = self.bytes_sent.wrapping_add(len_u64(bytes));
+    }
+
+    /// Counts packets that were received.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn on_received(&mut self, packets: usize, bytes: usize) {
+        self.packets_received = self.packets_received.wrapping_add(len_u64(packets));
+        self.bytes_received = self.bytes_received.wrapping_add(len_u64(bytes));
+    }
+}
+
+impl AddAssign for UdpTraffic {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes_sent += other.bytes_sent;
+        self.packets_sent += other.packets_sent;
+        self.bytes_received += other.bytes_received;
+        self.packets_received += other.packets_received;
+    }
 }
 
 /// The fields of [`Info`] that the simulator checks for every packet.

@@ -5,13 +5,15 @@ mod limits;
 use serde::{Deserialize, Serialize};
 
 use self::limits::{Limits, Spent};
+use super::info::UdpTraffic;
 use crate::recovery::Limit;
 use crate::time::Time;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[repr(C)] // Only `limits` changes with every packet.
+#[repr(C)] // Only `limits` and `udp` change with every packet.
 pub(super) struct Stats {
     limits: Limits,
+    udp: UdpTraffic,
     counters: Counters,
 }
 
@@ -29,6 +31,20 @@ pub(super) struct Counters {
 impl Stats {
     pub(super) fn counters(&self) -> &Counters {
         &self.counters
+    }
+
+    pub(super) fn udp(&self) -> UdpTraffic {
+        self.udp
+    }
+
+    #[inline(always)]
+    pub(super) fn on_udp_sent(&mut self, packets: usize, bytes: usize) {
+        self.udp.on_sent(packets, bytes);
+    }
+
+    #[inline(always)]
+    pub(super) fn on_udp_received(&mut self, packets: usize, bytes: usize) {
+        self.udp.on_received(packets, bytes);
     }
 
     pub(super) fn on_retransmitted(&mut self, bytes: u64) {

@@ -151,6 +151,7 @@ impl Connection {
             bytes_retransmitted: self.stats.counters().bytes_retransmitted,
             bytes_received: self.buffers.receiver.rcv_nxt().get(),
             bytes_unread: crate::wire::len_u64(self.buffers.receiver.unread()),
+            udp: self.stats.udp(),
             packets_sent: recovery.packets_sent,
             packets_received: self.acks.packets(),
             packets_acked: recovery.packets_acked,

@@ -60,10 +60,10 @@ pub fn flush(connection: &mut Connection, now: Time, sockets: &mut impl Sockets)
 /// connection to another of its sockets. A flush must follow.
 pub fn poll_probe(connection: &mut Connection, now: Time, batch: &mut Batch) -> Option<Transmit> {
     connection.probe();
-    connection
-        .fill_batch(now, batch)
-        .filter(|_| connection.seal(batch))
-        .map(|it| it.to)
+    let departure = connection.fill_batch(now, batch)?;
+    connection.seal(batch).then_some(())?;
+    connection.count_sent(Carrier::Socket, batch.len(), batch.bytes().len());
+    Some(departure.to)
 }
 
 #[inline(never)]
@@ -145,10 +145,19 @@ fn seal_and_send(
     batch: &mut Batch,
 ) -> SendOutcome {
     sockets.on_plaintext(connection, carrier, to, batch);
-    match !batch.wants_seal() || connection.seal(batch) {
-        true => sockets.send(connection, carrier, to, batch),
-        false => SendOutcome::Partly,
+    if batch.wants_seal() && !connection.seal(batch) {
+        return SendOutcome::Partly;
     }
+    let (packets, bytes) = (batch.len(), batch.bytes().len());
+    let outcome = sockets.send(connection, carrier, to, batch);
+    match outcome {
+        SendOutcome::All | SendOutcome::Partly => connection.count_sent(carrier, packets, bytes),
+        SendOutcome::TooLarge(sent) | SendOutcome::Moved(sent) => {
+            connection.count_sent(carrier, sent, sent * batch.segment_size());
+        }
+        SendOutcome::Unreachable(_) => {}
+    }
+    outcome
 }
 
 /// Opens or closes the spare socket, and sends the probe of its trial.

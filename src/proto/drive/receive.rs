@@ -179,6 +179,12 @@ impl<'a> Received<'a> {
                 self.deliver_up_to(self.end, endpoint, it, now, carrier)
             }),
         };
+        let bytes = self.end - self.start;
+        let packets = match bytes <= self.stride {
+            true => 1,
+            false => bytes.div_ceil(self.stride),
+        };
+        connection.count_received(carrier, packets, bytes);
         // Forged packets count toward the integrity limit, and so can fail the connection.
         let has_input = self.valid_end > self.start || self.form == Form::Sealed;
         has_input.then(|| Delivery {

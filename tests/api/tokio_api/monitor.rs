@@ -92,3 +92,26 @@ fn refused_keys_and_failovers_are_counted() {
         assert_eq!(monitor.totals().accepted, 1);
     });
 }
+
+#[test]
+fn both_ends_count_the_same_udp_traffic() {
+    with_watchdog(|| {
+        let [here, there] = [(); 2].map(|()| Endpoint::bind("127.0.0.1:0").unwrap());
+        let listener = there.listen().unwrap();
+        let client = here.connect(there.local_addr().unwrap()).unwrap();
+        let (server, _) = listener.accept().unwrap();
+        exchange(&client, &server);
+        exchange(&server, &client);
+        assert!(client.info().udp.bytes_sent > 256 + 10);
+        drop((client, server));
+        // The SYN, the SYNACK and the ACKs of TIME_WAIT belong to no connection.
+        eventually("the totals agree", || {
+            let [client, server] = [here.monitor(), listener.monitor()].map(|it| it.totals());
+            let (a, b) = (client.udp, server.udp);
+            client.open() + server.open() == 0
+                && (a.bytes_sent, a.packets_sent) == (b.bytes_received, b.packets_received)
+                && (b.bytes_sent, b.packets_sent) == (a.bytes_received, a.packets_received)
+                && a.packets_received > 2
+        });
+    });
+}

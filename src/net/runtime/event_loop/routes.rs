@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aqueduct_proto::config::TcpMode;
-use aqueduct_proto::connection::{Carrier, LinkState};
+use aqueduct_proto::connection::{Carrier, LinkState, UdpTraffic};
 use aqueduct_proto::drive::{Delivery, Destination, Received};
 use aqueduct_proto::endpoint::{Arrival, DropReason, Listening};
 use aqueduct_proto::error::ResetCode;
@@ -60,6 +60,7 @@ impl Routes<'_> {
             if group.is_some_and(|it| it.forward_datagram(meta, datagram)) {
                 continue;
             }
+            let len = datagram.len();
             match datagrams.route(
                 &mut self.state.endpoint,
                 self.now,
@@ -71,7 +72,7 @@ impl Routes<'_> {
                         self.deliver_to(conn, datagrams);
                     }
                 }
-                other => self.serve_unknown_peer(other, datagrams),
+                other => self.serve_unknown_peer(other, datagrams, len),
             }
         }
     }
@@ -175,8 +176,18 @@ impl Routes<'_> {
         Some(delivered)
     }
 
+    /// Handles a datagram of `len` bytes that has no connection yet.
     #[inline(never)]
-    fn serve_unknown_peer(&mut self, destination: Destination, datagrams: &mut Received<'_>) {
+    fn serve_unknown_peer(
+        &mut self,
+        destination: Destination,
+        datagrams: &mut Received<'_>,
+        len: usize,
+    ) {
+        // A new connection counts its first packet itself.
+        if self.transport() == Transport::Udp && !matches!(destination, Destination::Arrival(_)) {
+            self.count_stateless(|udp| udp.on_received(1, len));
+        }
         let links = &self.shard.context.links;
         let is_pending = |link: &TcpLink| {
             link.is_accepted()
@@ -274,12 +285,22 @@ impl Routes<'_> {
         endpoint.set_listening(Listening::Full, &backlog.config);
     }
 
+    /// Counts a packet that belongs to no connection. It is the listener's, if there is one.
+    fn count_stateless(&self, count: impl FnOnce(&mut UdpTraffic)) {
+        let direction = match self.state.backlog {
+            Some(_) => Direction::Incoming,
+            None => Direction::Outgoing,
+        };
+        (self.state.history).with(direction, |totals| count(&mut totals.udp));
+    }
+
     /// Sends the endpoint's stateless reply. Under backpressure it may be dropped, like any packet.
     #[cold]
     fn send_reply(&mut self, to: &Transmit) {
         if self.udp.is_stalled() {
             return;
         }
+        self.count_stateless(|udp| udp.on_sent(1, self.state.reply.bytes().len()));
         if self.udp.send(self.now, to, &self.state.reply) == Sent::Stalled {
             self.shard.on_stall(self.state, self.now, self.udp);
             self.shard.schedule_housekeeping(self.state);
