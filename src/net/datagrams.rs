@@ -1,6 +1,7 @@
 //! Unreliable datagrams on a stream's connection, for data that is useless if it arrives late.
 
 use std::io;
+use std::time::Duration;
 
 use aqueduct_proto::connection::DatagramError;
 
@@ -14,6 +15,8 @@ impl Stream {
     ///
     /// Congestion control applies, but flow control does not. This never blocks: a full queue drops
     /// its oldest datagram ([`Info::datagrams_unsent`](aqueduct_proto::Info::datagrams_unsent)).
+    /// On a slow link, that queue can hold seconds of data, unless you set a
+    /// [maximum age](Stream::set_datagram_max_age).
     ///
     /// ```
     /// # use aqueduct_net as aqueduct;
@@ -36,8 +39,35 @@ impl Stream {
     pub fn send_datagram(&self, data: &[u8]) -> io::Result<()> {
         let conn = self.conn();
         check_process(&conn.shard, conn.peer)?;
-        let sent = conn.with(|state, _| state.connection().send_datagram(data));
+        let sent = conn.with(|state, now| state.connection().send_datagram(now, data));
         sent.map_err(|error| self.datagram_error(error))
+    }
+
+    /// Limits how long a datagram may wait to be sent. `None`, the default, sets no limit.
+    ///
+    /// An older datagram is dropped and counted in
+    /// [`Info::datagrams_expired`](aqueduct_proto::Info::datagrams_expired). The limit also applies
+    /// to those that are queued already. It does not include the time in the network.
+    ///
+    /// # Errors
+    /// `InvalidInput` if the age is zero.
+    pub fn set_datagram_max_age(&self, age: Option<Duration>) -> io::Result<()> {
+        if age.is_some_and(|it| it.is_zero()) {
+            let why = "the maximum age of a datagram cannot be zero";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
+        self.conn()
+            .with(|state, _| state.connection().set_datagram_max_age(age));
+        Ok(())
+    }
+
+    /// Returns the value set by [`Stream::set_datagram_max_age`].
+    ///
+    /// # Errors
+    /// Never fails.
+    pub fn datagram_max_age(&self) -> io::Result<Option<Duration>> {
+        let conn = self.conn();
+        Ok(conn.inspect(|state| state.connection().datagram_max_age()))
     }
 
     /// Receives a datagram and returns the number of bytes copied. Excess bytes are discarded.

@@ -147,7 +147,7 @@ impl Io<'_> {
     /// # Errors
     /// See [`Connection::send_datagram`].
     pub fn send_datagram(&mut self, data: &[u8]) -> Result<(), DatagramError> {
-        self.connection.send_datagram(data)
+        self.connection.send_datagram(self.clock, data)
     }
 
     /// Removes and returns the oldest received datagram.

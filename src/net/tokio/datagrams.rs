@@ -1,6 +1,7 @@
 //! Unreliable datagrams on an async stream's connection.
 
 use std::io;
+use std::time::Duration;
 
 use aqueduct_proto::connection::DatagramError;
 use aqueduct_proto::error::CloseReason;
@@ -36,6 +37,22 @@ impl Stream {
     /// datagrams, and `NotConnected` after a write shutdown or close.
     pub fn send_datagram(&self, data: &[u8]) -> io::Result<()> {
         self.blocking().send_datagram(data)
+    }
+
+    /// Limits how long a datagram may wait to be sent. See [`crate::Stream::set_datagram_max_age`].
+    ///
+    /// # Errors
+    /// `InvalidInput` if the age is zero.
+    pub fn set_datagram_max_age(&self, age: Option<Duration>) -> io::Result<()> {
+        self.blocking().set_datagram_max_age(age)
+    }
+
+    /// Returns the value set by [`Stream::set_datagram_max_age`].
+    ///
+    /// # Errors
+    /// Never fails.
+    pub fn datagram_max_age(&self) -> io::Result<Option<Duration>> {
+        self.blocking().datagram_max_age()
     }
 
     /// Receives a datagram and returns the number of bytes copied. Excess bytes are discarded.

@@ -162,9 +162,10 @@ impl Buffers {
         self.sender.on_stalemate(&self.account, path)
     }
 
-    pub(super) fn send_datagram(&mut self, data: &[u8]) {
+    pub(super) fn send_datagram(&mut self, now: Time, data: &[u8]) {
+        self.datagrams.expire(now);
         let after = self.memory().saturating_add(data.len());
-        self.datagrams.send(data, self.account.admits(after));
+        self.datagrams.send(now, data, self.account.admits(after));
     }
 
     // --- receiving ---

@@ -1,6 +1,9 @@
 //! The calls that send and receive unreliable datagrams, and when one may leave.
 
+use std::time::Duration;
+
 use super::{Connection, Phase};
+use crate::time::Time;
 
 /// A datagram cannot be sent, or there is none to receive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -42,7 +45,8 @@ impl Connection {
     /// # Errors
     /// [`DatagramError`] if the peer accepts no datagrams, this one is too large, or the connection
     /// is still opening or already closed.
-    pub fn send_datagram(&mut self, data: &[u8]) -> Result<(), DatagramError> {
+    pub fn send_datagram(&mut self, now: Time, data: &[u8]) -> Result<(), DatagramError> {
+        self.advance(now);
         if self.phase == Phase::Closed || self.buffers.sender.is_closed() {
             return Err(DatagramError::Closed);
         }
@@ -57,8 +61,18 @@ impl Connection {
             }
             return Err(DatagramError::TooLarge { len, max });
         }
-        self.buffers.send_datagram(data);
+        self.buffers.send_datagram(now, data);
         Ok(())
+    }
+
+    /// Limits how long a datagram may wait to be sent, or lifts the limit.
+    pub fn set_datagram_max_age(&mut self, age: Option<Duration>) {
+        self.buffers.datagrams.set_max_age(age);
+    }
+
+    /// Returns how long a datagram may wait to be sent.
+    pub fn datagram_max_age(&self) -> Option<Duration> {
+        self.buffers.datagrams.max_age()
     }
 
     /// Removes and returns the oldest received datagram.

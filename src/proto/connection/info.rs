@@ -139,8 +139,11 @@ pub struct Info {
     pub datagrams_sent: u64,
     /// Unreliable datagrams declared lost.
     pub datagrams_lost: u64,
-    /// Datagrams dropped before sending, because the queue was full or the path MTU fell.
+    /// Datagrams dropped before sending, because the queue was full, the path MTU fell, or they were
+    /// too old.
     pub datagrams_unsent: u64,
+    /// The part of `datagrams_unsent` that exceeded the maximum age.
+    pub datagrams_expired: u64,
     /// Unreliable datagrams received.
     pub datagrams_received: u64,
     /// Received datagrams dropped because the application did not read them in time.

@@ -52,6 +52,7 @@ impl Connection {
     /// Fills an empty batch for one destination, without encrypting it.
     pub(crate) fn fill_batch(&mut self, now: Time, batch: &mut Batch) -> Option<Departure> {
         let probes = self.probes_due;
+        self.buffers.datagrams.expire(now);
         self.begin_batch(now);
         batch.set_wants_seal(self.is_secure());
         let is_usual = !self.may_send_unbatched() && !self.mtu.may_probe(self.unsent());

@@ -170,6 +170,7 @@ impl Connection {
             datagrams_sent: self.buffers.datagrams.counts().sent,
             datagrams_lost: self.buffers.datagrams.counts().lost,
             datagrams_unsent: self.buffers.datagrams.counts().unsent,
+            datagrams_expired: self.buffers.datagrams.counts().expired,
             datagrams_received: self.buffers.datagrams.counts().received,
             datagrams_unread: self.buffers.datagrams.counts().unread,
             pto_count: recovery.pto_count,

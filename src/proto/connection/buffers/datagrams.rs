@@ -1,8 +1,8 @@
 //! Unreliable datagrams. Each is sent at most once, in a packet of its own.
 //!
 //! They are subject to congestion control and pacing, but not to flow control. A full queue drops
-//! its oldest datagram, because the newest is usually the most useful. If stream data is queued
-//! too, the two kinds of packet alternate.
+//! its oldest datagram, because the newest is usually the most useful. A sender may also limit
+//! how long one waits. If stream data is queued too, the two kinds of packet alternate.
 //!
 //! ```text
 //! send_datagram -> [ waiting ] -> DGRAM -> network -> [ arrived ] -> recv_datagram
@@ -18,10 +18,12 @@
 )]
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAMS_QUEUED_MAX};
+use crate::time::Time;
 
 /// The send and receive queues for datagrams, and their statistics.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -34,8 +36,11 @@ pub(in crate::connection) struct Datagrams {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Queues {
-    waiting: Queue,
-    arrived: Queue,
+    /// Each datagram has the time at which it was queued.
+    waiting: Queue<Time>,
+    arrived: Queue<()>,
+    /// How long a datagram may wait to be sent.
+    max_age: Option<Duration>,
     /// The last packet sent was a datagram, so queued stream data goes next.
     yields: bool,
     counts: Counts,
@@ -50,6 +55,8 @@ pub(in crate::connection) struct Counts {
     pub lost: u64,
     /// Datagrams dropped before they were sent.
     pub unsent: u64,
+    /// The part of `unsent` that exceeded the maximum age.
+    pub expired: u64,
     /// Datagrams received.
     pub received: u64,
     /// Datagrams received, but dropped before the application read them.
@@ -58,14 +65,14 @@ pub(in crate::connection) struct Counts {
 
 /// A bounded queue that drops its oldest datagrams when it is full.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Queue {
-    items: VecDeque<Box<[u8]>>,
+struct Queue<Stamp> {
+    items: VecDeque<(Stamp, Box<[u8]>)>,
     bytes: usize,
 }
 
-impl Queue {
+impl<Stamp> Queue<Stamp> {
     /// Appends a datagram, and returns how many older ones were dropped to make space.
-    fn push(&mut self, data: &[u8]) -> u64 {
+    fn push(&mut self, stamp: Stamp, data: &[u8]) -> u64 {
         let mut dropped = 0;
         while self.items.len() >= DATAGRAMS_QUEUED_MAX
             || self.bytes.saturating_add(data.len()) > DATAGRAM_BYTES_QUEUED_MAX
@@ -76,12 +83,12 @@ impl Queue {
             dropped += 1;
         }
         self.bytes += data.len();
-        self.items.push_back(data.into());
+        self.items.push_back((stamp, data.into()));
         dropped
     }
 
     fn pop(&mut self) -> Option<Box<[u8]>> {
-        let data = self.items.pop_front()?;
+        let (_, data) = self.items.pop_front()?;
         self.bytes -= data.len();
         Some(data)
     }
@@ -91,6 +98,20 @@ impl Queue {
         let dropped = crate::wire::len_u64(self.items.len());
         self.items = VecDeque::new();
         dropped
+    }
+}
+
+impl Queues {
+    #[inline(never)]
+    fn expire(&mut self, now: Time) {
+        let Some(max_age) = self.max_age else {
+            return;
+        };
+        while (self.waiting.items.front()).is_some_and(|(since, _)| now - *since > max_age) {
+            self.waiting.pop();
+            self.counts.unsent += 1;
+            self.counts.expired += 1;
+        }
     }
 }
 
@@ -111,11 +132,27 @@ impl Datagrams {
         self.peer_max = max;
     }
 
+    pub(in crate::connection) fn max_age(&self) -> Option<Duration> {
+        self.queues.as_ref()?.max_age
+    }
+
+    pub(in crate::connection) fn set_max_age(&mut self, age: Option<Duration>) {
+        self.queues().max_age = age;
+    }
+
+    /// Drops the datagrams that have waited for longer than the maximum age.
+    #[inline]
+    pub(in crate::connection) fn expire(&mut self, now: Time) {
+        if let Some(queues) = &mut self.queues {
+            queues.expire(now);
+        }
+    }
+
     /// Queues a datagram for sending, or only counts it if there is no memory for it.
-    pub(super) fn send(&mut self, data: &[u8], has_room: bool) {
+    pub(super) fn send(&mut self, now: Time, data: &[u8], has_room: bool) {
         let queues = self.queues();
         queues.counts.unsent += if has_room {
-            queues.waiting.push(data)
+            queues.waiting.push(now, data)
         } else {
             1
         };
@@ -126,7 +163,7 @@ impl Datagrams {
         let queues = self.queues();
         queues.counts.received += 1;
         queues.counts.unread += if is_kept {
-            queues.arrived.push(data)
+            queues.arrived.push((), data)
         } else {
             1
         };
@@ -170,7 +207,7 @@ impl Datagrams {
     /// Returns the length of the next datagram to send, or 0 if there is none.
     pub(in crate::connection) fn next_len(&self) -> usize {
         let next = self.queues.as_ref().and_then(|it| it.waiting.items.front());
-        next.map_or(0, |data| data.len())
+        next.map_or(0, |(_, data)| data.len())
     }
 
     /// Removes the next datagram to send. Returns its sequence number and payload.

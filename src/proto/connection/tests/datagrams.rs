@@ -40,10 +40,12 @@ fn datagrams_flow_both_ways_despite_closed_window() {
     assert!(pair.client.info(pair.now).window < 2_400 && !pair.client.is_all_acked());
     for number in 0..5 {
         pair.client
-            .send_datagram(&numbered(number, 1_000))
+            .send_datagram(pair.now, &numbered(number, 1_000))
             .expect("open");
-        pair.server()
-            .send_datagram(&numbered(100 + number, 8))
+        pair.server
+            .as_mut()
+            .expect("accepted")
+            .send_datagram(pair.now, &numbered(100 + number, 8))
             .expect("open");
     }
     pair.run_for(Duration::from_millis(50));
@@ -64,7 +66,7 @@ fn datagrams_flow_both_ways_despite_closed_window() {
 #[test]
 fn empty_datagram_is_delivered() {
     let mut pair = Pair::open(Config::default());
-    pair.client.send_datagram(&[]).expect("open");
+    pair.client.send_datagram(pair.now, &[]).expect("open");
     pair.run_for(Duration::from_millis(50));
     assert_eq!(pair.server().recv_datagram().as_deref(), Ok(&[][..]));
 }
@@ -80,7 +82,7 @@ fn lost_datagram_is_counted_and_not_retransmitted() {
     });
     for number in 0..9 {
         pair.client
-            .send_datagram(&numbered(number, 500))
+            .send_datagram(pair.now, &numbered(number, 500))
             .expect("open");
         pair.run_for(Duration::from_millis(5));
     }
@@ -99,10 +101,10 @@ fn oversized_datagram_is_refused() {
     let mut pair = Pair::open(Config::default());
     let max = pair.client.datagram_len_max().expect("open");
     assert_eq!(max, usize::from(pair.client.info(pair.now).path_mtu) - 32);
-    let refused = pair.client.send_datagram(&vec![0; max + 1]);
+    let refused = pair.client.send_datagram(pair.now, &vec![0; max + 1]);
     assert_eq!(refused, Err(DatagramError::TooLarge { len: max + 1, max }));
     pair.client
-        .send_datagram(&numbered(3, max))
+        .send_datagram(pair.now, &numbered(3, max))
         .expect("it fits");
     pair.run_for(Duration::from_millis(50));
     assert_eq!(receive_all(pair.server()), [3]);
@@ -115,9 +117,13 @@ fn oversized_datagram_triggers_mtu_search() {
     let before = pair.client.datagram_len_max().expect("open");
     let large = numbered(3, 1_430);
     assert!(before < large.len(), "{before}");
-    pair.client.send_datagram(&large).expect_err("too large");
+    pair.client
+        .send_datagram(pair.now, &large)
+        .expect_err("too large");
     pair.settle();
-    pair.client.send_datagram(&large).expect("buffer space");
+    pair.client
+        .send_datagram(pair.now, &large)
+        .expect("buffer space");
     pair.settle();
     assert_eq!(receive_all(pair.server()), [3]);
 }
@@ -127,7 +133,7 @@ fn datagram_size_respects_peer_limit() {
     let mut pair = Pair::open(Config::default().with_datagram_max(0));
     assert_eq!(pair.client.datagram_len_max(), None);
     assert_eq!(
-        pair.client.send_datagram(b"x"),
+        pair.client.send_datagram(pair.now, b"x"),
         Err(DatagramError::Unsupported)
     );
 
@@ -141,14 +147,14 @@ fn full_datagram_queues_drop_their_oldest() {
     let most = u64::try_from(DATAGRAMS_QUEUED_MAX).expect("a small number");
     for number in 0..most + 20 {
         pair.client
-            .send_datagram(&numbered(number, 8))
+            .send_datagram(pair.now, &numbered(number, 8))
             .expect("open");
     }
     assert_eq!(pair.client.info(pair.now).datagrams_unsent, 20);
     pair.settle();
     for number in 1_000..1_010 {
         pair.client
-            .send_datagram(&numbered(number, 8))
+            .send_datagram(pair.now, &numbered(number, 8))
             .expect("open");
     }
     pair.settle();
@@ -160,7 +166,7 @@ fn full_datagram_queues_drop_their_oldest() {
 
     for number in 0..2_000 {
         pair.client
-            .send_datagram(&numbered(number, 1_168))
+            .send_datagram(pair.now, &numbered(number, 1_168))
             .expect("open");
         assert!(pair.client.memory() <= DATAGRAM_BYTES_QUEUED_MAX + (4 << 10));
     }
@@ -181,7 +187,7 @@ fn datagrams_and_stream_share_the_path() {
         // Offer far more datagrams than the path carries. The stream must still progress.
         for _ in 0..64 {
             pair.client
-                .send_datagram(&numbered(number, 1_000))
+                .send_datagram(pair.now, &numbered(number, 1_000))
                 .expect("open");
             number += 1;
         }
@@ -201,14 +207,23 @@ fn datagrams_and_stream_share_the_path() {
 #[test]
 fn datagrams_are_refused_after_shutdown() {
     let mut pair = Pair::open(Config::default());
-    pair.client.send_datagram(&numbered(1, 8)).expect("open");
+    pair.client
+        .send_datagram(pair.now, &numbered(1, 8))
+        .expect("open");
     pair.client.shutdown_write();
-    assert_eq!(pair.client.send_datagram(b"x"), Err(DatagramError::Closed));
+    assert_eq!(
+        pair.client.send_datagram(pair.now, b"x"),
+        Err(DatagramError::Closed)
+    );
     pair.settle();
     assert_eq!(receive_all(pair.server()), [1]);
     assert_eq!(pair.server().recv_datagram(), Err(DatagramError::Closed));
     // The other direction is open.
-    pair.server().send_datagram(&numbered(2, 8)).expect("open");
+    pair.server
+        .as_mut()
+        .expect("accepted")
+        .send_datagram(pair.now, &numbered(2, 8))
+        .expect("open");
     pair.settle();
     assert_eq!(receive_all(&mut pair.client), [2]);
 }
@@ -226,7 +241,9 @@ fn datagram_exceeding_reduced_mtu_is_dropped_and_counted() {
         "{:?}",
         pair.client.datagram_len_max()
     );
-    pair.client.send_datagram(&big).expect("it fits now");
+    pair.client
+        .send_datagram(pair.now, &big)
+        .expect("it fits now");
     pair.interface = 1_300;
     pair.settle();
     assert!(pair.client.datagram_len_max() < Some(1_300));
@@ -242,12 +259,14 @@ fn datagram_packets_carry_pending_acks() {
     for number in 0..20 {
         // Datagrams do not request an immediate ACK, so the client's ACK is still pending when it
         // sends.
-        pair.server()
-            .send_datagram(&numbered(number, 9))
+        pair.server
+            .as_mut()
+            .expect("accepted")
+            .send_datagram(pair.now, &numbered(number, 9))
             .expect("open");
         pair.run_for(Duration::from_millis(10));
         pair.client
-            .send_datagram(&numbered(number, 100))
+            .send_datagram(pair.now, &numbered(number, 100))
             .expect("open");
         let from = pair.sent.len();
         pair.transmit();
@@ -277,10 +296,16 @@ fn large_datagram_waits_for_port_validation() {
     pair.addresses[0] = address("192.0.2.1:999");
     let since = pair.sent.len();
     pair.client.write(&[7; 1_000]).expect("buffer space");
-    pair.server().send_datagram(&numbered(0, 8)).expect("open");
+    pair.server
+        .as_mut()
+        .expect("accepted")
+        .send_datagram(pair.now, &numbered(0, 8))
+        .expect("open");
     pair.run_for(Duration::from_millis(11));
-    pair.server()
-        .send_datagram(&numbered(1, 1_400))
+    pair.server
+        .as_mut()
+        .expect("accepted")
+        .send_datagram(pair.now, &numbered(1, 1_400))
         .expect("open");
     // The first packet from the new port arrives at 10 ms, and the response to the challenge at 30
     // ms.
@@ -316,7 +341,9 @@ fn queued_datagrams_precede_the_fin() {
         pair.client.write(text.as_bytes()).expect("open");
         for number in 0..50 {
             let datagram = numbered(number, 1_000);
-            pair.client.send_datagram(&datagram).expect("open");
+            pair.client
+                .send_datagram(pair.now, &datagram)
+                .expect("open");
         }
         close(&mut pair.client, pair.now);
         while pair.server.as_ref().is_none_or(|it| !it.is_read_ended()) {
@@ -334,11 +361,34 @@ fn drop_with_unread_data_sends_queued_datagrams_before_reset() {
     pair.settle();
     for number in 0..100 {
         let datagram = numbered(number, 1_000);
-        pair.client.send_datagram(&datagram).expect("open");
+        pair.client
+            .send_datagram(pair.now, &datagram)
+            .expect("open");
     }
     pair.client.release(pair.now, Linger::Background);
     assert!(!pair.client.is_all_acked(), "an exit must wait for them");
     pair.settle();
     assert!(pair.server().is_failed());
     assert_eq!(receive_all(pair.server()), Vec::from_iter(0..100));
+}
+
+#[test]
+fn stale_datagrams_are_dropped_and_do_not_hold_back_the_fin() {
+    let (mut pair, age) = (Pair::open(Config::default()), Duration::from_millis(5));
+    pair.client.set_datagram_max_age(Some(age));
+    for number in 0..100 {
+        let datagram = numbered(number, 1_000);
+        pair.client
+            .send_datagram(pair.now, &datagram)
+            .expect("open");
+    }
+    pair.client.shutdown_write();
+    // The first window leaves at once, and its ACKs come too late for the rest.
+    pair.run_for(Duration::from_secs(1));
+    let info = pair.client.info(pair.now);
+    let (sent, expired) = (info.datagrams_sent, info.datagrams_expired);
+    assert!((1..20).contains(&sent), "{info:?}");
+    assert_eq!((sent + expired, info.datagrams_unsent), (100, expired));
+    assert_eq!(receive_all(pair.server()), Vec::from_iter(0..sent));
+    assert_eq!(pair.server().recv_datagram(), Err(DatagramError::Closed));
 }

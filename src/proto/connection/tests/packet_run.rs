@@ -128,7 +128,7 @@ fn run_ops(config: &Config, ops: &[Op], is_per_packet: bool) -> (Vec<String>, us
             Op::Lose(false) => pair.filter = Box::new(|_, _, _| true),
             Op::Mark(mark) => pair.mark = *mark,
             Op::Datagram => {
-                _ = pair.client.send_datagram(b"aside");
+                _ = pair.client.send_datagram(pair.now, b"aside");
             }
             Op::Shutdown if written > 2_000_000 => pair.client.shutdown_write(),
             Op::Shutdown => {}

@@ -314,7 +314,10 @@ fn writes_and_datagrams_fail_after_local_close() {
     pair.client.write(b"last").expect("open");
     pair.client.release(pair.now, Linger::Background);
     assert_eq!(pair.client.write(b"more"), Err(WriteError::Closed));
-    assert_eq!(pair.client.send_datagram(b""), Err(DatagramError::Closed));
+    assert_eq!(
+        pair.client.send_datagram(pair.now, b""),
+        Err(DatagramError::Closed)
+    );
 }
 
 #[test]
