@@ -28,7 +28,7 @@ step_examples() {
             timeout 300 tests/shell/chain_cli.sh "$bin/chain"
             ;;
         # tests/programs/examples runs these.
-        echo_server | echo_client | delivery_receipt | secure_tokio | heartbeats) continue ;;
+        echo_server | echo_client | delivery_receipt | sensor_feed | secure_tokio | heartbeats) continue ;;
         keygen) continue ;; # step_secure_examples runs it.
         sim_trace) timeout 120 "$bin/sim_trace" slow-start -o "$scratch/start.sqlog" ;;
         plot)

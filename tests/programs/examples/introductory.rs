@@ -79,6 +79,32 @@ fn truncated_file_fails_the_receiver() {
 }
 
 #[test]
+fn sensor_feed_reaches_the_collector() {
+    let mut collector = start("sensor_feed", ["collect", ANY_PORT]);
+    let _sensor = start("sensor_feed", ["send", &address_of(&mut collector)]);
+    let line = collector.line();
+    assert!(line.contains(": reading "), "{line}");
+}
+
+#[test]
+fn sensor_feed_continues_on_a_new_connection_after_a_reset() {
+    let listener = Listener::bind(ANY_PORT).unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let _sensor = start("sensor_feed", ["send", &address]);
+    let [first, second] = [(); 2].map(|()| {
+        let ((stream, _), mut buffer) = (listener.accept().unwrap(), [0; 100]);
+        let len = stream.recv_datagram(&mut buffer).unwrap();
+        stream.abort(0);
+        let text = String::from_utf8_lossy(&buffer[..len]);
+        text.strip_prefix("reading ")
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
+    });
+    assert!(first < second, "{first}, then {second}");
+}
+
+#[test]
 fn secure_server_responds_only_to_the_trusted_client() {
     let output = start("secure_tokio", []).finish();
     output.expect(0);
