@@ -249,6 +249,14 @@ pub enum CloseReason {
     /// A TCP server has accepted the connection of the fallback, but does not speak its protocol.
     #[error("the TCP server on that port does not speak aqueduct's TCP fallback")]
     OtherServer,
+    /// The connect has returned, but the server has not confirmed the last packets of the handshake.
+    #[error(
+        "the server did not confirm the handshake in {after:?}; it or the path is overloaded or down"
+    )]
+    Unconfirmed {
+        /// How long the client has waited.
+        after: Duration,
+    },
 }
 
 impl CloseReason {
@@ -259,6 +267,7 @@ impl CloseReason {
             Self::Refused | Self::Unsupported(_) | Self::OtherServer => ConnectionRefused,
             Self::Version => Unsupported,
             Self::ConnectTimedOut { .. }
+            | Self::Unconfirmed { .. }
             | Self::TimedOut { .. }
             | Self::KeepAlive { .. }
             | Self::Idle { .. } => TimedOut,

@@ -159,7 +159,7 @@ impl Handshake {
             Body::Dgram { id, payload: bytes } => {
                 self.on_numbered(cx);
                 if let Stage::SynSent(syn) = &mut self.stage {
-                    syn.keep_early_fragment(packet.pn, id, bytes);
+                    syn.keep_early_fragment(cx.now, packet.pn, id, bytes);
                 }
                 let is_accepted = self.tls.as_mut()?.accepts_fragment(cx.now, packet);
                 return is_accepted.then_some(Answer::Fragment { id, bytes });
@@ -178,12 +178,13 @@ impl Handshake {
 
     /// Accepts the first SYNACK that echoes one of this side's SYNs.
     fn check_syn_ack<'p>(
-        &self,
+        &mut self,
         packet: &Packet<'p>,
         opening: &Opening,
         cx: &mut Context<'_>,
     ) -> Option<Answer<'p>> {
-        let Stage::SynSent(syn) = &self.stage else {
+        let no_cookie = self.is_simultaneous().then_some(&[][..]);
+        let Stage::SynSent(syn) = &mut self.stage else {
             return None;
         };
         let rtt = syn.round_trip(cx.now, opening.clock);
@@ -194,11 +195,10 @@ impl Handshake {
             cx.fail(CloseReason::Unsupported(ResetCode::UNSUPPORTED));
             return None;
         }
-        let no_cookie = self.is_simultaneous().then_some(&[][..]);
-        Some(Answer::SynAck {
-            peer: Parameters::read(packet, opening, rtt),
-            cookie: packet.options.cookie.or(no_cookie)?,
-        })
+        let peer = Parameters::read(packet, opening, rtt);
+        let cookie = packet.options.cookie.or(no_cookie)?;
+        syn.accepts(opening.clock, peer.has(Options::TCP), cx)
+            .then_some(Answer::SynAck { peer, cookie })
     }
 
     pub(crate) fn on_answer(&mut self, answer: Answer<'_>, cx: &mut Context<'_>) {
@@ -347,7 +347,7 @@ impl Handshake {
             (Timer::Connect, Stage::Tls, Some(tls)) => {
                 cx.fail(CloseReason::Secure(tls.take_timeout_error()));
             }
-            (Timer::Connect, Stage::Confirming { .. }, _) => cx.fail(CloseReason::TimedOut {
+            (Timer::Connect, Stage::Confirming { .. }, _) => cx.fail(CloseReason::Unconfirmed {
                 after: CONFIRM_TIMEOUT,
             }),
             _ => {}

@@ -1,5 +1,6 @@
 //! Many handshakes at once: on narrow links, at a slow server, and beside clients that fail.
 
+mod narrow;
 mod overload;
 mod scene;
 

@@ -353,7 +353,7 @@ fn is_explained(scenario: &Scenario, sim: &Sim, client: ConnectionKey, end: Conn
         }
         // A handshake has only 30 s after the SYNACK, and does not survive a change of address. A
         // TLS server that times out sends alert 90 (`user_canceled`).
-        CloseReason::TimedOut { .. }
+        CloseReason::Unconfirmed { .. }
         | CloseReason::Secure(SecureError::TimedOut | SecureError::Alert(90)) => report.read == 0,
         _ => false,
     }

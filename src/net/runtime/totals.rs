@@ -69,9 +69,13 @@ impl CloseKind {
         match failure {
             None | Some(Ended) => Self::Normal,
             Some(Refused | Unsupported(_) | Version | OtherServer) => Self::Refused,
-            Some(ConnectTimedOut { .. } | TimedOut { .. } | KeepAlive { .. } | Idle { .. }) => {
-                Self::TimedOut
-            }
+            Some(
+                ConnectTimedOut { .. }
+                | Unconfirmed { .. }
+                | TimedOut { .. }
+                | KeepAlive { .. }
+                | Idle { .. },
+            ) => Self::TimedOut,
             Some(Unreachable(_)) => Self::Unreachable,
             Some(Reset(_) | ReadSideGone) => Self::Reset,
             Some(Forgotten | Gone) => Self::Gone,

@@ -1,5 +1,12 @@
 //! Sends and retransmits a client's SYN.
+//!
+//! Retransmissions are small, because the first SYN may still be in the queue of a narrow link.
+//!
+//! Where only small UDP packets pass, a secure client should open over TCP, or its handshake would
+//! stall for a second. So if the server has TCP, the SYNACK of an early retransmission does not open
+//! the connection. It calls for a padded SYN, which races TCP.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::tls::Hello;
@@ -15,11 +22,11 @@ use crate::wire::{Batch, Kind, Options, PacketBuilder, TruncatedNumber};
 const FIRST_WAIT: Duration = Duration::from_millis(200);
 /// The maximum timeout of the first SYN. A cached RTT can raise the timeout up to this value.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(1);
-/// The number of SYN timestamps to remember, so that a response to any of them gives an RTT sample.
-const SYN_TIMESTAMPS: usize = 8;
-/// How many SYNs over UDP have the base size, if TCP may work instead. The next leaves after about
-/// 1.4 s.
-const PADDED_SYNS: u32 = 3;
+/// The number of recent SYNs to remember. A response to any of them is accepted, so they must cover
+/// the longest RTT.
+const SYNS_KEPT: usize = 32;
+/// How many SYNs over UDP leave TCP time to win. The next leaves after about 1.4 s.
+const EARLY_SYNS: u32 = 3;
 
 /// The state of a connect that is waiting for a SYNACK.
 #[derive(Debug)]
@@ -35,11 +42,26 @@ pub(super) struct SynSent {
     /// Whether the SYN carries a deliberately unknown option. This is decided once, so that every
     /// retransmission of the SYN has the same options.
     grease: Option<bool>,
-    timestamps: [Option<u32>; SYN_TIMESTAMPS],
+    /// The timestamps of the recent SYNs, oldest first.
+    sent: VecDeque<(u32, Proof)>,
+    /// A small SYN was answered, and a padded one must follow now.
+    is_padded_due: bool,
+    has_sent_trial: bool,
     first_wait: Duration,
     backoff: Backoff,
     /// The TLS state of a fast handshake.
     hello: Option<Box<Hello>>,
+}
+
+/// What the response to a SYN shows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Proof {
+    /// The route is good enough.
+    Route,
+    /// Only that small packets pass.
+    SmallPackets,
+    /// Nothing new, because it is a duplicate of such a response.
+    Nothing,
 }
 
 impl SynSent {
@@ -53,7 +75,9 @@ impl SynSent {
             due: true,
             grease: None,
             backoff: Backoff::default(),
-            timestamps: [None; SYN_TIMESTAMPS],
+            sent: VecDeque::new(),
+            is_padded_due: false,
+            has_sent_trial: false,
             first_wait: cached.map_or(FIRST_WAIT, |it| it.clamp(FIRST_WAIT, FIRST_WAIT_MAX)),
             hello: None,
         }
@@ -75,9 +99,15 @@ impl SynSent {
     }
 
     /// Keeps a fragment of a fast handshake, which arrives before the SYNACK.
-    pub(super) fn keep_early_fragment(&mut self, number: TruncatedNumber, id: u64, bytes: &[u8]) {
+    pub(super) fn keep_early_fragment(
+        &mut self,
+        now: Time,
+        number: TruncatedNumber,
+        id: u64,
+        bytes: &[u8],
+    ) {
         if let Some(hello) = &mut self.hello {
-            hello.keep_fragment(number, id, bytes);
+            hello.keep_fragment(now, number, id, bytes);
         }
     }
 
@@ -93,7 +123,17 @@ impl SynSent {
         batch: &mut Batch,
         cx: &mut Context<'_>,
     ) -> Option<()> {
-        if !self.due || cx.is_over_tcp {
+        if cx.is_over_tcp {
+            return None;
+        }
+        if std::mem::take(&mut self.is_padded_due) {
+            let (clock, hello) = (
+                self.stamp(cx.now, Proof::Route),
+                self.client_hello(local, cx),
+            );
+            return self.build(clock, Some(hello.unwrap_or_default()), local, batch, cx);
+        }
+        if !self.due {
             return None;
         }
         let [jitter, grease, ..] = cx.random.next().to_be_bytes();
@@ -106,22 +146,22 @@ impl SynSent {
         // options.
         self.grease.get_or_insert(grease < 16);
         cx.timers.set(Timer::Syn, next);
-        if let Some(hello) = self.hello.as_mut().filter(|_| !is_first) {
-            hello.forget_fragments();
-        }
-        // A retransmitted SYN is small, in case the path is too narrow for the first.
         let hello = is_first.then(|| self.client_hello(local, cx)).flatten();
+        let hello = hello.or_else(|| (is_first && prefers_tcp(cx)).then(Vec::new));
         self.build(clock, hello, local, batch, cx)
     }
 
-    /// Builds a SYN for another route, and leaves the retransmission timer alone.
+    /// Builds a SYN for another route, and leaves the retransmission timer alone. Only the first has
+    /// the ClientHello, because TCP retransmits it.
     pub(super) fn build_trial(
         &mut self,
         local: &Local,
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Option<()> {
-        let (clock, hello) = (self.stamp(cx.now), self.client_hello(local, cx));
+        let is_first = !std::mem::replace(&mut self.has_sent_trial, true);
+        let hello = is_first.then(|| self.client_hello(local, cx)).flatten();
+        let clock = self.stamp(cx.now, Proof::Route);
         self.build(clock, hello, local, batch, cx)
     }
 
@@ -133,6 +173,7 @@ impl SynSent {
         self.hello.as_ref()?.bytes()
     }
 
+    /// Builds a small SYN, or with `hello` one of the base size. `hello` may be empty.
     fn build(
         &self,
         clock: u32,
@@ -141,9 +182,7 @@ impl SynSent {
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Option<()> {
-        // Where only small UDP packets pass, TCP must win the race, or TLS would stall for a second.
-        let is_padded = self.attempts <= PADDED_SYNS && cx.config.is_secure() && cx.may_fall_back;
-        let size = match hello.is_some() || is_padded {
+        let size = match hello.is_some() {
             true => DATAGRAM_MIN,
             false => SYN_BYTES,
         };
@@ -162,7 +201,11 @@ impl SynSent {
 
     /// Records a SYN. Returns its timestamp, and when to retransmit it. `jitter` is a random byte.
     fn on_sent(&mut self, now: Time, jitter: u8) -> (u32, Time) {
-        let clock = self.stamp(now);
+        let proof = match (1..EARLY_SYNS).contains(&self.attempts) {
+            true => Proof::SmallPackets,
+            false => Proof::Route,
+        };
+        let clock = self.stamp(now, proof);
         self.due = false;
         self.backoff.set_jitter(jitter);
         let wait = self.backoff.wait(self.first_wait);
@@ -173,25 +216,42 @@ impl SynSent {
 
     /// Records a first SYN that another copy will follow, and returns its timestamp.
     fn on_copy_sent(&mut self, now: Time) -> u32 {
-        let clock = self.stamp(now);
+        let clock = self.stamp(now, Proof::Route);
         (self.copies, self.due) = (self.copies + 1, false);
         clock
     }
 
     /// Records a SYN that leaves the retransmission timer alone, and returns its timestamp.
-    fn stamp(&mut self, now: Time) -> u32 {
-        let clock = timestamp_of(now);
-        let slot = self.timestamps.iter().position(Option::is_none);
-        self.timestamps[slot.unwrap_or(SYN_TIMESTAMPS - 1)] = Some(clock);
-        clock
+    fn stamp(&mut self, now: Time, proof: Proof) -> u32 {
+        if self.sent.len() == SYNS_KEPT {
+            self.sent.pop_front();
+        }
+        self.sent.push_back((timestamp_of(now), proof));
+        timestamp_of(now)
+    }
+
+    /// Returns whether a SYNACK that echoes `echo` opens the connection. If not, a padded SYN may be due.
+    pub(super) fn accepts(&mut self, echo: u32, peer_has_tcp: bool, cx: &Context<'_>) -> bool {
+        if !peer_has_tcp || !prefers_tcp(cx) || self.sent.contains(&(echo, Proof::Route)) {
+            return true;
+        }
+        for (_, proof) in self.sent.iter_mut().filter(|it| it.0 == echo) {
+            self.is_padded_due |= std::mem::replace(proof, Proof::Nothing) == Proof::SmallPackets;
+        }
+        false
     }
 
     /// Returns the RTT, if the SYNACK echoes the timestamp of a SYN that was sent.
     pub(super) fn round_trip(&self, now: Time, echo: u32) -> Option<Duration> {
-        let sent = self.timestamps.contains(&Some(echo));
+        let sent = self.sent.iter().any(|it| it.0 == echo);
         let micros = timestamp_of(now).wrapping_sub(echo);
         sent.then(|| Duration::from_micros(u64::from(micros)))
     }
+}
+
+/// Returns whether the client would rather use TCP than a path for small UDP packets.
+fn prefers_tcp(cx: &Context<'_>) -> bool {
+    cx.config.is_secure() && cx.may_fall_back
 }
 
 /// Returns the timestamp for a SYN: microseconds in 32 bits, which wrap after 71 minutes.
@@ -226,6 +286,19 @@ mod tests {
             Some(Duration::from_millis(1_039))
         );
         assert_eq!(syn.round_trip(now, second + 1), None);
+    }
+
+    #[test]
+    fn only_recent_syns_are_remembered() {
+        let mut syn = SynSent::new(Time::ZERO, None);
+        let clocks = Vec::from_iter((0..100).map(|it| syn.on_sent(Time::from_millis(it), 0).0));
+        let is_known = |it: &&u32| syn.round_trip(Time::from_millis(100), **it).is_some();
+        assert!(
+            clocks
+                .iter()
+                .filter(is_known)
+                .eq(&clocks[100 - SYNS_KEPT..])
+        );
     }
 
     #[test]

@@ -32,6 +32,9 @@ const RETRANSMIT_MIN: Duration = Duration::from_millis(50);
 const RETRANSMIT_INITIAL: Duration = Duration::from_secs(1);
 /// The cap on the first timeout. In a burst, the RTT sample includes seconds of waiting for a CPU,
 /// and a client that a busy server has ignored needs several attempts before it gives up.
+///
+/// A timeout that this cap has shortened is no sign of loss, because a narrow link gives such an RTT
+/// too. It therefore asks the peer what is missing, and repeats nothing.
 const FIRST_RETRANSMIT_MAX: Duration = Duration::from_secs(2);
 /// The space for a cookie and a fragment, after the base header and the option's own header.
 const COOKIE_ROOM: usize = DATAGRAM_FLOOR - 32 - 4;
@@ -117,7 +120,7 @@ impl Tls {
     ) -> Vec<(u64, Box<[u8]>)> {
         (self.copies, self.copies_due) = (copies, copies);
         self.arm_retransmission(cx);
-        let Some((exchange, fragments)) = hello.map(|it| it.resume(self.peer.first)) else {
+        let Some((exchange, fragments)) = hello.map(|it| it.resume(cx.now, &self.peer)) else {
             self.start_exchange(Side::Client, local, cx);
             return Vec::new();
         };
@@ -158,6 +161,13 @@ impl Tls {
     fn set_exchange(&mut self, mut exchange: Exchange) {
         if self.peer.has(Options::FRAGMENT_STATUS) {
             exchange.flight.enable_status();
+        }
+        if self
+            .peer
+            .rtt
+            .is_some_and(|rtt| rtt * 3 > FIRST_RETRANSMIT_MAX)
+        {
+            exchange.flight.repeat_only_lost();
         }
         self.exchange = Some(exchange);
     }
@@ -320,7 +330,9 @@ impl Tls {
     fn arm_retransmission(&mut self, cx: &mut Context<'_>) {
         let [jitter, ..] = cx.random.next().to_be_bytes();
         let first = self.peer.rtt.map_or(RETRANSMIT_INITIAL, |rtt| rtt * 3);
-        let first = first.clamp(RETRANSMIT_MIN, FIRST_RETRANSMIT_MAX);
+        // Even small packets fill a narrow link if each client sends many in one round trip.
+        let longest = FIRST_RETRANSMIT_MAX.max(self.peer.rtt.unwrap_or_default() / 2);
+        let first = first.clamp(RETRANSMIT_MIN, longest);
         self.backoff.set_jitter(jitter);
         cx.timers.set(Timer::Syn, cx.now + self.backoff.wait(first));
     }

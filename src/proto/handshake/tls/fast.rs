@@ -17,7 +17,7 @@ use super::flight::Flight;
 use super::fragment::FRAGMENT_BYTES;
 use super::new_exchange;
 use crate::crypto::{Side, TAG_BYTES};
-use crate::handshake::{Context, Local};
+use crate::handshake::{Context, Local, Parameters};
 use crate::limits::SYN_BYTES;
 use crate::time::Time;
 use crate::wire::{BASE_LEN, PacketNumber, TruncatedNumber};
@@ -35,8 +35,17 @@ const COPIES_SPAN_MAX: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(in crate::handshake) struct Hello {
     exchange: Exchange,
-    /// The server's fragments, each with the number of its packet.
-    fragments: Vec<(TruncatedNumber, u64, Box<[u8]>)>,
+    /// The server's latest fragments, oldest first.
+    fragments: Vec<Early>,
+}
+
+/// A fragment that has arrived before the SYNACK.
+#[derive(Debug)]
+struct Early {
+    at: Time,
+    number: TruncatedNumber,
+    id: u64,
+    bytes: Box<[u8]>,
 }
 
 /// A server's state until the client proves that it receives packets at its address.
@@ -75,29 +84,41 @@ impl Hello {
         (hello.len() <= HELLO_BYTES_MAX).then_some(hello)
     }
 
-    /// Drops the fragments whose SYNACK was lost. Their handshake may have timed out since.
-    pub(in crate::handshake) fn forget_fragments(&mut self) {
-        self.fragments.clear();
-    }
-
     pub(in crate::handshake) fn keep_fragment(
         &mut self,
+        at: Time,
         number: TruncatedNumber,
         id: u64,
         bytes: &[u8],
     ) {
-        let is_new = self.fragments.iter().all(|it| it.1 != id);
-        let fits = bytes.len() <= FRAGMENT_BYTES + TAG_BYTES;
-        if is_new && fits && self.fragments.len() < FRAGMENTS_MAX {
-            self.fragments.push((number, id, bytes.into()));
+        if bytes.len() > FRAGMENT_BYTES + TAG_BYTES {
+            return;
         }
+        self.fragments.retain(|it| it.id != id);
+        if self.fragments.len() == FRAGMENTS_MAX {
+            self.fragments.remove(0);
+        }
+        let bytes = bytes.into();
+        self.fragments.push(Early {
+            at,
+            number,
+            id,
+            bytes,
+        });
     }
 
-    /// Returns the exchange, and the fragments from the server whose SYNACK has the number `first`.
-    pub(super) fn resume(self, first: PacketNumber) -> (Exchange, EarlyFragments) {
-        let fragments = self.fragments.into_iter().filter(|it| is_from(first, it.0));
-        let fragments = fragments.map(|(_, id, bytes)| (id, bytes));
-        (self.exchange, fragments.collect())
+    /// Returns the exchange, and the fragments from the server whose SYNACK has arrived `now`.
+    ///
+    /// A fragment that is older than the echoed SYN is dropped, because its handshake may have timed
+    /// out since.
+    pub(super) fn resume(self, now: Time, peer: &Parameters) -> (Exchange, EarlyFragments) {
+        let is_current =
+            |it: &Early| is_from(peer.first, it.number) && Some(now - it.at) <= peer.rtt;
+        let fragments = self.fragments.into_iter().filter(is_current);
+        (
+            self.exchange,
+            fragments.map(|it| (it.id, it.bytes)).collect(),
+        )
     }
 }
 

@@ -1,8 +1,8 @@
 //! Decides which of this side's TLS fragments to send (docs/spec/WIRE.md, "Retransmitting
 //! fragments").
 //!
-//! Only the client has a timer. A few fragments are simply repeated. More are repeated only once
-//! they are known to be lost, because on a narrow link they may still be in a queue:
+//! Only the client has a timer. A few fragments are simply repeated. More, or any after a long RTT,
+//! are repeated only once they are known to be lost, because they may still be in a queue:
 //!
 //! ```text
 //! status, round 0                         ---->      after a timeout
@@ -35,6 +35,8 @@ pub(super) struct Flight {
     sent: usize,
     /// Whether both sides use status packets. Otherwise the whole flight is always repeated.
     has_status: bool,
+    /// The most fragments that this flight repeats without proof of their loss.
+    unproven_max: usize,
     is_status_due: bool,
     reports_loss: bool,
     round: u8,
@@ -58,6 +60,7 @@ impl Flight {
             burst: Vec::new(),
             sent: 0,
             has_status: false,
+            unproven_max: UNPROVEN_MAX,
             is_status_due: false,
             reports_loss: false,
             round: 0,
@@ -67,6 +70,10 @@ impl Flight {
 
     pub(super) fn enable_status(&mut self) {
         self.has_status = true;
+    }
+
+    pub(super) fn repeat_only_lost(&mut self) {
+        self.unproven_max = 0;
     }
 
     pub(super) fn fragments(&self) -> impl Iterator<Item = (FragmentId, &[u8])> {
@@ -208,7 +215,7 @@ impl Flight {
 
     /// Returns the fragments to repeat while it is not known whether they are lost.
     fn unproven(&self) -> Vec<usize> {
-        let repeats = !self.has_status || self.missing().count() <= UNPROVEN_MAX;
+        let repeats = !self.has_status || self.missing().count() <= self.unproven_max;
         self.missing().filter(|_| repeats).collect()
     }
 

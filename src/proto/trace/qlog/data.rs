@@ -354,7 +354,9 @@ impl Closed {
             reason: reason.map(CloseReason::to_string),
             trigger: match reason {
                 None => "clean",
-                Some(CloseReason::ConnectTimedOut { .. }) => "handshake_timeout",
+                Some(CloseReason::ConnectTimedOut { .. } | CloseReason::Unconfirmed { .. }) => {
+                    "handshake_timeout"
+                }
                 Some(CloseReason::Idle { .. } | CloseReason::TimedOut { .. }) => "idle_timeout",
                 Some(CloseReason::Version) => "version_mismatch",
                 Some(CloseReason::Forgotten) => "stateless_reset",

@@ -1,0 +1,127 @@
+//! Handshakes that wait in the queue of a very narrow link.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use aqueduct::sim::apps::Transfer;
+use aqueduct::sim::{Fate, Link, seed, seeds};
+use aqueduct::{CloseReason, TcpMode};
+use aqueduct_testkit::tier;
+
+use super::ms;
+use super::scene::{Conditions, Scene};
+use crate::secure::identities::Identities;
+use crate::secure::path::{LIMIT, Path};
+
+/// What a client with TLS 1.3 over TCP sends for a handshake and a small request, with IP headers.
+const TLS_BYTES: u64 = 3_300;
+
+fn narrow(bits: u64, rtt: Duration) -> Conditions {
+    Conditions {
+        rtt,
+        up_bits: bits,
+        down_bits: bits,
+        queue_bytes: 30_000,
+        ..Conditions::AMPLE
+    }
+}
+
+#[test]
+fn crowd_on_a_very_narrow_link_sends_about_as_much_as_tls() {
+    use TcpMode::{Fallback, Off};
+    let links = [
+        (8, narrow(9_600, ms(1_500))),
+        (16, narrow(32_000, ms(800))),
+        (30, narrow(64_000, ms(300))),
+    ];
+    let modes = [
+        ([Off, Off], true),
+        ([Off, Off], false),
+        ([Fallback, Off], true),
+    ];
+    for seed in seeds(1, tier(2, 20)) {
+        for (count, conditions) in links {
+            for ([client, server], is_fast) in modes {
+                let mut identities = Identities::keys();
+                identities.client = identities
+                    .client
+                    .with_tcp(client)
+                    .with_fast_handshake(is_fast);
+                identities.server = identities.server.with_tcp(server);
+                let mut scene = Scene::new(seed, &identities, conditions);
+                let hosts = Vec::from_iter((0..count).map(|_| scene.add_host()));
+                hosts.iter().for_each(|it| scene.start_honest(*it));
+                let failed = scene.finish().failed;
+                let links = hosts
+                    .iter()
+                    .map(|it| scene.sim.link_stats(*it, scene.server));
+                let sent: u64 = links.map(|it| it.entered_bytes + 28 * it.entered).sum();
+                let case = format!(
+                    "{count} clients, {client:?} to {server:?}, fast {is_fast}: {sent} bytes"
+                );
+                assert!(failed == 0 && sent < count * TLS_BYTES * 3 / 2, "{case}");
+            }
+        }
+    }
+}
+
+/// Several SYNs leave within one round trip.
+#[test]
+fn connect_over_a_long_path_succeeds_after_an_outage() {
+    let identities = Identities::keys();
+    let mut path = Path::new(seed(1));
+    path.sim
+        .link(path.client, path.server, Link::new().delay(ms(1_500)));
+    path.sim.partition(path.client, path.server);
+    let client = identities.client.with_connect_timeout(ms(40_000));
+    let key = path.start([client, identities.server], 1_000);
+    path.sim.run_for(ms(15_000));
+    path.sim.heal(path.client, path.server);
+    assert!(
+        path.sim
+            .run_until(ms(8_600), |sim| sim.report(key).opened_at.is_some())
+    );
+    path.assert_delivers(key, 1_000);
+}
+
+#[test]
+fn long_path_repairs_each_lost_packet_of_the_handshake() {
+    for (lost, is_fast) in (0..20).flat_map(|it| [(it, true), (it, false)]) {
+        let identities = Identities::keys();
+        let mut path = Path::new(seed(1));
+        path.sim
+            .link(path.client, path.server, Link::new().delay(ms(500)));
+        path.attack(move |index, _| match index == lost {
+            true => Fate::Drop,
+            false => Fate::Pass,
+        });
+        let client = identities.client.with_fast_handshake(is_fast);
+        let key = path.start([client, identities.server], 1_000);
+        let is_served = path
+            .sim
+            .run_until(ms(8_000), |sim| sim.report(key).read == 1_000);
+        assert!(is_served, "packet {lost}, fast {is_fast}");
+    }
+}
+
+#[test]
+fn unconfirmed_handshake_does_not_blame_the_user_timeout() {
+    let (identities, mut path) = (Identities::keys(), Path::new(seed(1)));
+    path.sim
+        .listen(path.server, identities.server, Transfer::sink);
+    let key = (path.sim).connect(
+        path.client,
+        path.server,
+        identities.client,
+        Transfer::send(10),
+    );
+    path.sim.run_for(ms(15));
+    path.sim.partition_one_way(path.client, path.server);
+    assert!(
+        path.sim
+            .run_until(LIMIT, |sim| sim.report(key).failure.is_some())
+    );
+    let failure = path.sim.report(key).failure.clone().unwrap();
+    assert_eq!(failure, CloseReason::Unconfirmed { after: ms(30_000) });
+    assert_eq!(failure.kind(), ErrorKind::TimedOut);
+}
