@@ -104,13 +104,12 @@ impl Test {
     ) -> Self {
         let interval = (load.time / INTERVALS).as_secs_f64();
         let rates = received.bytes.map(|bytes| bytes as f64 * 8e-6 / interval);
-        let counted = &rates[WARM_UP_INTERVALS as usize..];
         let warm = loaded.partition_point(|it| it.at_s < interval * f64::from(WARM_UP_INTERVALS));
         Test {
             transport,
             direction: load.direction,
             tcp_algorithm: None,
-            goodput_mbps: counted.iter().sum::<f64>() / counted.len() as f64,
+            goodput_mbps: goodput(&rates),
             idle_rtt_ms: Latency::of(idle),
             loaded_rtt_ms: Latency::of(&loaded[warm..]).or(Latency::of(&loaded)),
             loss_percent: sent.map(|it| it.loss() * 100.0),
@@ -132,6 +131,18 @@ impl Test {
             algorithm.unwrap_or_default()
         )
     }
+}
+
+/// Returns the mean rate after the warm-up.
+///
+/// A loss holds back the data behind it, and that of the warm-up would be counted once it is
+/// released. So if the rate has halved in the warm-up, the mean from just before that is an upper limit.
+pub(super) fn goodput(rates: &[f64; INTERVALS as usize]) -> f64 {
+    let mean_from =
+        |first: usize| rates[first..].iter().sum::<f64>() / (rates.len() - first) as f64;
+    let warm = WARM_UP_INTERVALS as usize;
+    let stall = (1..warm).find(|at| rates[*at] < rates[at - 1] / 2.0);
+    mean_from(warm).min(mean_from(stall.map_or(warm, |at| (at - 1).max(1))))
 }
 
 impl Report {

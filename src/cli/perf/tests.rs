@@ -222,3 +222,17 @@ fn diagnosis_is_true_on_seeded_paths() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
+
+#[test]
+fn data_that_a_loss_has_held_back_does_not_raise_the_goodput() {
+    use super::report::goodput;
+
+    for (first, last) in (1..12).flat_map(|first| (first..20).map(move |last| (first, last))) {
+        let mut rates = [128.0; 32];
+        rates[first..last].fill(0.0);
+        rates[last] *= (last - first + 1) as f64;
+        assert_eq!(goodput(&rates), 128.0, "a stall from {first} to {last}");
+    }
+    let slow_start = std::array::from_fn(|at| f64::from(1 << at.min(7)));
+    assert_eq!(goodput(&slow_start), 128.0);
+}
