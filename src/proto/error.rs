@@ -251,7 +251,7 @@ pub enum CloseReason {
     OtherServer,
     /// The connect has returned, but the server has not confirmed the last packets of the handshake.
     #[error(
-        "the server did not confirm the handshake in {after:?}; it or the path is overloaded or down"
+        "the server did not confirm the handshake in {after:.0?}; it or the path is overloaded or down"
     )]
     Unconfirmed {
         /// How long the client has waited.

@@ -36,6 +36,10 @@ use crate::wire::{Batch, Body, Opening, Options, Packet, VERSION};
 
 /// After the SYNACK, another packet from the peer must arrive within this time.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
+/// On a narrow link, that packet waits behind the handshakes of other clients. So the time is at least
+/// this many RTTs, up to the maximum.
+const CONFIRM_RTTS: u32 = 12;
+const CONFIRM_TIMEOUT_MAX: Duration = Duration::from_secs(90);
 
 /// The handshake of one connection.
 #[derive(Debug)]
@@ -56,7 +60,10 @@ enum Stage {
     Tls,
     /// The client is open, but has yet to hear that the server is. Each packet carries the cookie of
     /// the SYNACK, which is empty after TLS and in a simultaneous open.
-    Confirming { cookie: Box<[u8]> },
+    Confirming {
+        cookie: Box<[u8]>,
+        timeout: Duration,
+    },
     /// The peer is known to have completed the handshake.
     Done,
     /// The connection has failed. Only a TLS alert may be left to send.
@@ -146,7 +153,10 @@ impl Handshake {
         match packet.body {
             Body::Syn(opening) => match (&mut self.rendezvous, &mut self.tls) {
                 (Some(rendezvous), _) => rendezvous.on_syn(packet, &opening, &self.local, cx),
-                (None, Some(tls)) => tls.on_fast_syn(cx.now, opening.clock, len),
+                (None, Some(tls)) => {
+                    tls.prolong(cx);
+                    tls.on_fast_syn(cx.now, opening.clock, len);
+                }
                 (None, None) => {}
             },
             Body::SynAck(opening) => return self.check_syn_ack(packet, &opening, cx),
@@ -161,7 +171,7 @@ impl Handshake {
                 if let Stage::SynSent(syn) = &mut self.stage {
                     syn.keep_early_fragment(cx.now, packet.pn, id, bytes);
                 }
-                let is_accepted = self.tls.as_mut()?.accepts_fragment(cx.now, packet);
+                let is_accepted = self.tls.as_mut()?.accepts_fragment(cx.now, packet, id);
                 return is_accepted.then_some(Answer::Fragment { id, bytes });
             }
             // The listener was closed after it sent its SYNACK.
@@ -207,7 +217,7 @@ impl Handshake {
                 self.start_tls(peer, Some(cookie), cx);
             }
             Answer::SynAck { peer, cookie } => {
-                self.start_confirming(cookie.into(), cx);
+                self.start_confirming(cookie.into(), &peer, cx);
                 self.establish(peer, None, cx);
             }
             Answer::Fragment { id, bytes } => {
@@ -287,7 +297,7 @@ impl Handshake {
 
     fn on_authenticated(&mut self, authenticated: Authenticated, cx: &mut Context<'_>) {
         if authenticated.is_client {
-            self.start_confirming(Box::default(), cx);
+            self.start_confirming(Box::default(), &authenticated.peer, cx);
         } else {
             self.tls = None;
             self.finish(cx);
@@ -295,9 +305,11 @@ impl Handshake {
         self.establish(authenticated.peer, Some(authenticated.keys), cx);
     }
 
-    fn start_confirming(&mut self, cookie: Box<[u8]>, cx: &mut Context<'_>) {
-        self.stage = Stage::Confirming { cookie };
-        cx.timers.set(Timer::Connect, cx.now + CONFIRM_TIMEOUT);
+    fn start_confirming(&mut self, cookie: Box<[u8]>, peer: &Parameters, cx: &mut Context<'_>) {
+        let rtts = peer.rtt.unwrap_or_default() * CONFIRM_RTTS;
+        let timeout = rtts.clamp(CONFIRM_TIMEOUT, CONFIRM_TIMEOUT_MAX);
+        self.stage = Stage::Confirming { cookie, timeout };
+        cx.timers.set(Timer::Connect, cx.now + timeout);
     }
 
     fn finish(&mut self, cx: &mut Context<'_>) {
@@ -347,9 +359,9 @@ impl Handshake {
             (Timer::Connect, Stage::Tls, Some(tls)) => {
                 cx.fail(CloseReason::Secure(tls.take_timeout_error()));
             }
-            (Timer::Connect, Stage::Confirming { .. }, _) => cx.fail(CloseReason::Unconfirmed {
-                after: CONFIRM_TIMEOUT,
-            }),
+            (Timer::Connect, Stage::Confirming { timeout, .. }, _) => {
+                cx.fail(CloseReason::Unconfirmed { after: *timeout });
+            }
             _ => {}
         }
     }
@@ -438,7 +450,7 @@ impl Handshake {
     /// Returns the cookie, while the server may still need it to create the connection.
     pub(crate) fn cookie(&self) -> Option<&[u8]> {
         match &self.stage {
-            Stage::Confirming { cookie } if !cookie.is_empty() => Some(cookie),
+            Stage::Confirming { cookie, .. } if !cookie.is_empty() => Some(cookie),
             _ => None,
         }
     }

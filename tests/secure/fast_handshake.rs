@@ -176,7 +176,9 @@ fn a_flood_costs_honest_clients_one_round_trip() {
         first_byte_after(&mut path, configs.clone()),
         RTT * 2 + RTT / 2
     );
-    path.sim.run_for(TLS_HANDSHAKE_LIFE);
+    // The spoofers repeat their SYNs until their connect timeout.
+    path.sim
+        .run_for(configs[0].connect_timeout() + TLS_HANDSHAKE_LIFE);
     assert_eq!(first_byte_after(&mut path, configs), RTT + RTT / 2);
 }
 

@@ -16,7 +16,7 @@ pub(super) use self::fast::Hello;
 use self::fast::{Unvalidated, is_from};
 use self::fragment::{ENCRYPTED, FRAGMENT_BYTES, FragmentId, Status};
 pub(crate) use self::fragment::{FragmentSet, TlsPacket};
-use super::{Action, CONFIRM_TIMEOUT, Context, Egress, Local, Parameters};
+use super::{Action, CONFIRM_TIMEOUT_MAX, Context, Egress, Local, Parameters};
 use crate::backoff::Backoff;
 use crate::crypto::Side;
 use crate::error::{CloseReason, SecureError, TlsAlert};
@@ -183,11 +183,12 @@ impl Tls {
 
     /// Returns whether the fragment in `packet` belongs to this handshake. At a server, it also
     /// validates the client's address, because only the SYNACK has revealed the connection ID.
-    pub(super) fn accepts_fragment(&mut self, now: Time, packet: &Packet<'_>) -> bool {
+    pub(super) fn accepts_fragment(&mut self, now: Time, packet: &Packet<'_>, id: u64) -> bool {
         let number = packet.pn;
         if let Some(unvalidated) = self.unvalidated.take() {
             let is_first = number == self.peer.first.truncate();
-            let rtt = unvalidated.round_trip(now, packet.options.cookie);
+            let has_flight = id == FragmentId([ENCRYPTED, 0]).to_wire();
+            let rtt = unvalidated.round_trip(now, packet.options.cookie, has_flight);
             self.peer.rtt = rtt.filter(|_| is_first);
         }
         self.cookie.is_empty() || is_from(self.peer.first, number)
@@ -197,7 +198,7 @@ impl Tls {
     /// needs more to deliver the last flight.
     pub(super) fn prolong(&self, cx: &mut Context<'_>) {
         if self.cookie.is_empty() {
-            let from = cx.now.min(self.began + CONFIRM_TIMEOUT);
+            let from = cx.now.min(self.began + CONFIRM_TIMEOUT_MAX);
             cx.timers.set(Timer::Connect, from + TLS_HANDSHAKE_LIFE);
         }
     }
@@ -331,7 +332,7 @@ impl Tls {
         let [jitter, ..] = cx.random.next().to_be_bytes();
         let first = self.peer.rtt.map_or(RETRANSMIT_INITIAL, |rtt| rtt * 3);
         // Even small packets fill a narrow link if each client sends many in one round trip.
-        let longest = FIRST_RETRANSMIT_MAX.max(self.peer.rtt.unwrap_or_default() / 2);
+        let longest = FIRST_RETRANSMIT_MAX.max(self.peer.rtt.unwrap_or_default());
         let first = first.clamp(RETRANSMIT_MIN, longest);
         self.backoff.set_jitter(jitter);
         cx.timers.set(Timer::Syn, cx.now + self.backoff.wait(first));

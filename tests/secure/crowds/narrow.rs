@@ -3,7 +3,6 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Fate, Link, seed, seeds};
 use aqueduct::{CloseReason, TcpMode};
 use aqueduct_testkit::tier;
@@ -105,23 +104,51 @@ fn long_path_repairs_each_lost_packet_of_the_handshake() {
 }
 
 #[test]
-fn unconfirmed_handshake_does_not_blame_the_user_timeout() {
+fn unconfirmed_handshake_fails_with_its_own_error() {
+    for (rtt, after) in [(20, 30_000), (4_000, 48_000), (10_000, 90_000)] {
+        let (identities, mut path) = (Identities::keys(), Path::new(seed(1)));
+        path.sim
+            .link(path.client, path.server, Link::new().delay(ms(rtt / 2)));
+        let key = path.start([identities.client, identities.server], 10);
+        path.sim.run_for(ms(1));
+        path.sim.partition_one_way(path.client, path.server);
+        path.sim.run_for(ms(rtt));
+        path.sim.partition(path.client, path.server);
+        assert!(
+            path.sim
+                .run_until(LIMIT, |sim| sim.report(key).failure.is_some())
+        );
+        let failure = path.sim.report(key).failure.clone().unwrap();
+        assert_eq!(failure, CloseReason::Unconfirmed { after: ms(after) });
+        assert_eq!(failure.kind(), ErrorKind::TimedOut);
+    }
+}
+
+#[test]
+fn repeated_syn_keeps_a_handshake_for_two_minutes_at_most() {
+    let (identities, mut path) = (Identities::keys(), Path::new(seed(1)));
+    path.sim.partition_one_way(path.server, path.client);
+    path.start(
+        [
+            identities.client.with_connect_timeout(LIMIT),
+            identities.server,
+        ],
+        10,
+    );
+    path.sim.run_for(ms(40_000));
+    assert_eq!(path.sim.endpoint_len(path.server).0, 1);
+    path.sim.run_for(ms(80_100));
+    assert_eq!(path.sim.endpoint_len(path.server).0, 0);
+}
+
+/// Without an RTT sample, the server would repeat its response while the client's ACK is queued.
+#[test]
+fn retransmitted_syns_leave_the_server_its_rtt_sample() {
     let (identities, mut path) = (Identities::keys(), Path::new(seed(1)));
     path.sim
-        .listen(path.server, identities.server, Transfer::sink);
-    let key = (path.sim).connect(
-        path.client,
-        path.server,
-        identities.client,
-        Transfer::send(10),
-    );
-    path.sim.run_for(ms(15));
-    path.sim.partition_one_way(path.client, path.server);
-    assert!(
-        path.sim
-            .run_until(LIMIT, |sim| sim.report(key).failure.is_some())
-    );
-    let failure = path.sim.report(key).failure.clone().unwrap();
-    assert_eq!(failure, CloseReason::Unconfirmed { after: ms(30_000) });
-    assert_eq!(failure.kind(), ErrorKind::TimedOut);
+        .link(path.client, path.server, Link::new().delay(ms(2_000)));
+    let key = path.start([identities.client, identities.server], 1_000);
+    path.sim.run_for(ms(9_500));
+    let info = path.sim.info(path.sim.peer(key).unwrap()).unwrap();
+    assert_eq!((info.srtt, info.bytes_retransmitted), (Some(ms(4_000)), 0));
 }

@@ -56,8 +56,9 @@ pub(super) struct Unvalidated {
     credit: usize,
     /// The timestamp of the SYN that the next SYNACK echoes.
     syn_ack_due: Option<u32>,
-    /// When the first SYN arrived, or `None` if the client has retransmitted it.
+    /// When the first SYN arrived, or `None` if a retransmission may have got the flight.
     syn_at: Option<Time>,
+    is_retransmitted: bool,
     /// The session has yet to read the ClientHello.
     is_queued: bool,
     /// The timestamp and the length of a SYN whose response waits for that.
@@ -130,6 +131,7 @@ impl Unvalidated {
             credit: 0,
             syn_ack_due: None,
             syn_at: Some(now),
+            is_retransmitted: false,
             is_queued: true,
             unanswered: None,
         }
@@ -137,7 +139,11 @@ impl Unvalidated {
 
     /// Answers a SYN of `len` bytes with a SYNACK, and with the flight if that fits in `len` too.
     pub(super) fn on_syn(&mut self, now: Time, clock: u32, len: usize, flight: &mut Flight) {
-        self.syn_at.take_if(|first| now - *first > COPIES_SPAN_MAX);
+        self.is_retransmitted |= self
+            .syn_at
+            .is_some_and(|first| now - first > COPIES_SPAN_MAX);
+        self.syn_at
+            .take_if(|_| self.is_retransmitted && (self.is_queued || len > SYN_BYTES));
         // A client that has retransmitted its SYN gets a SYNACK even while its signature waits.
         if self.is_queued && self.syn_at.is_some() {
             self.unanswered.get_or_insert((clock, len));
@@ -168,9 +174,16 @@ impl Unvalidated {
 
     /// Returns the RTT, when the client's response arrives with `cookie`. Another cookie is from a
     /// stateless SYNACK, whose SYN has overtaken the first.
-    pub(super) fn round_trip(&self, now: Time, cookie: Option<&[u8]>) -> Option<Duration> {
-        let sent_at = self.syn_at.filter(|_| cookie == Some(&self.cookie));
-        sent_at.map(|at| now - at)
+    ///
+    /// A small retransmitted SYN gets no flight. So a client that `has_flight` responds to the first.
+    pub(super) fn round_trip(
+        &self,
+        now: Time,
+        cookie: Option<&[u8]>,
+        has_flight: bool,
+    ) -> Option<Duration> {
+        let is_to_first = cookie == Some(&self.cookie) && (has_flight || !self.is_retransmitted);
+        self.syn_at.filter(|_| is_to_first).map(|at| now - at)
     }
 
     /// Takes the credit for a fragment of `len` bytes, or returns false.
