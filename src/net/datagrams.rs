@@ -47,7 +47,8 @@ impl Stream {
     ///
     /// An older datagram is dropped and counted in
     /// [`Info::datagrams_expired`](aqueduct_proto::Info::datagrams_expired). The limit also applies
-    /// to those that are queued already. It does not include the time in the network.
+    /// to those that are queued already. It does not include the time in the network. To keep that
+    /// short too, datagrams with a limit pause for a round trip when the RTT shows a growing queue.
     ///
     /// # Errors
     /// `InvalidInput` if the age is zero.

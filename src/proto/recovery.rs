@@ -234,6 +234,10 @@ impl Recovery {
         self.in_flight.sent().sent_at(number)
     }
 
+    pub(crate) fn largest_acked(&self) -> Option<PacketNumber> {
+        self.in_flight.largest_acked()
+    }
+
     /// Returns when the oldest packet in flight was sent.
     pub(crate) fn oldest_in_flight(&self) -> Option<Time> {
         self.in_flight.oldest().map(|packet| packet.sent_at)

@@ -15,6 +15,7 @@ mod ecn;
 mod failover;
 mod fast_paths;
 mod fault_subsets;
+mod fresh_datagrams;
 mod handshake;
 mod icmp;
 mod idle;

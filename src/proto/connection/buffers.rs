@@ -14,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use self::datagrams::Datagrams;
+pub(super) use self::datagrams::Flight;
 use self::fec::Fec;
 use self::stall::{Progress, StallState};
 use crate::config::Config;

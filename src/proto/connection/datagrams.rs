@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::buffers::Flight;
 use super::{Connection, Phase};
 use crate::time::Time;
 
@@ -87,6 +88,22 @@ impl Connection {
                 Err(DatagramError::Closed)
             }
             None => Err(DatagramError::Blocked),
+        }
+    }
+
+    /// Drops the datagrams that are too old, and holds back the others while the RTT shows a queue.
+    #[inline(never)]
+    pub(super) fn keep_datagrams_fresh(&mut self, now: Time) {
+        self.buffers.datagrams.expire(now);
+        let rtt = self.recovery.rtt();
+        if let Some((latest_rtt, srtt)) = rtt.latest().zip(rtt.srtt()) {
+            self.buffers.datagrams.on_flight(Flight {
+                packets: self.recovery.packets_in_flight(),
+                next: self.recovery.next_number(),
+                largest_acked: self.recovery.largest_acked(),
+                latest_rtt,
+                srtt,
+            });
         }
     }
 

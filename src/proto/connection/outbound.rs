@@ -52,7 +52,9 @@ impl Connection {
     /// Fills an empty batch for one destination, without encrypting it.
     pub(crate) fn fill_batch(&mut self, now: Time, batch: &mut Batch) -> Option<Departure> {
         let probes = self.probes_due;
-        self.buffers.datagrams.expire(now);
+        if self.buffers.datagrams.max_age().is_some() {
+            self.keep_datagrams_fresh(now);
+        }
         self.begin_batch(now);
         batch.set_wants_seal(self.is_secure());
         let is_usual = !self.may_send_unbatched() && !self.mtu.may_probe(self.unsent());
@@ -179,7 +181,7 @@ impl Connection {
         }
         match self.next_in_stream() {
             // Like a retransmission, a queued datagram is limited only by cwnd and pacing.
-            _ if self.buffers.datagrams.is_waiting() => {}
+            _ if self.buffers.datagrams.is_ready() => {}
             Next::Nothing => return Some(Limit::Application),
             Next::Blocked => return Some(Limit::Window),
             Next::New if self.is_coalescing() => return Some(Limit::Application),

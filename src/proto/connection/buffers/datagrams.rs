@@ -17,11 +17,15 @@
     clippy::as_conversions
 )]
 
+mod drain;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::drain::Drain;
+pub(in crate::connection) use self::drain::Flight;
 use crate::limits::{DATAGRAM_BYTES_QUEUED_MAX, DATAGRAMS_QUEUED_MAX};
 use crate::time::Time;
 
@@ -41,6 +45,7 @@ struct Queues {
     arrived: Queue<()>,
     /// How long a datagram may wait to be sent.
     max_age: Option<Duration>,
+    drain: Drain,
     /// The last packet sent was a datagram, so queued stream data goes next.
     yields: bool,
     counts: Counts,
@@ -132,12 +137,17 @@ impl Datagrams {
         self.peer_max = max;
     }
 
+    #[inline]
     pub(in crate::connection) fn max_age(&self) -> Option<Duration> {
         self.queues.as_ref()?.max_age
     }
 
     pub(in crate::connection) fn set_max_age(&mut self, age: Option<Duration>) {
-        self.queues().max_age = age;
+        let queues = self.queues();
+        queues.max_age = age;
+        if age.is_none() {
+            queues.drain = Drain::default();
+        }
     }
 
     /// Drops the datagrams that have waited for longer than the maximum age.
@@ -146,6 +156,18 @@ impl Datagrams {
         if let Some(queues) = &mut self.queues {
             queues.expire(now);
         }
+    }
+
+    /// Starts or ends a pause that lets the network's queue drain.
+    pub(in crate::connection) fn on_flight(&mut self, flight: Flight) {
+        self.queues().drain.update(flight);
+    }
+
+    /// Returns whether a datagram is queued, and no such pause holds it back.
+    #[inline]
+    pub(in crate::connection) fn is_ready(&self) -> bool {
+        (self.queues.as_ref())
+            .is_some_and(|it| !it.waiting.items.is_empty() && !it.drain.is_holding())
     }
 
     /// Queues a datagram for sending, or only counts it if there is no memory for it.
@@ -235,7 +257,7 @@ impl Datagrams {
             self.queues().waiting.pop();
             self.queues().counts.unsent += 1;
         }
-        self.is_waiting() && !(self.queues().yields && has_stream_data)
+        self.is_ready() && !(self.queues().yields && has_stream_data)
     }
 
     /// Drops the datagrams that are queued for sending.
