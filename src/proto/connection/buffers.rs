@@ -14,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use self::datagrams::Datagrams;
+pub(super) use self::datagrams::Flight;
 use self::fec::Fec;
 use self::stall::{Progress, StallState};
 use crate::config::Config;
@@ -167,9 +168,10 @@ impl Buffers {
         self.sender.on_stalemate(&self.account, path)
     }
 
-    pub(super) fn send_datagram(&mut self, data: &[u8]) {
+    pub(super) fn send_datagram(&mut self, now: Time, data: &[u8]) {
+        self.datagrams.expire(now);
         let after = self.memory().saturating_add(data.len());
-        self.datagrams.send(data, self.account.admits(after));
+        self.datagrams.send(now, data, self.account.admits(after));
     }
 
     // --- receiving ---
