@@ -18,7 +18,9 @@ step_lints() {
 
 step_other_packages() {
     for package in "${separate[@]}"; do
-        cargo clippy --locked --manifest-path "$package/Cargo.toml" --all-targets --all-features -- -D warnings
+        # The fuzz targets use parts of the core that only this flag exports.
+        RUSTFLAGS=$([ "$package" != fuzz ] || echo --cfg fuzzing) \
+            cargo clippy --locked --manifest-path "$package/Cargo.toml" --all-targets --all-features -- -D warnings
     done
 }
 

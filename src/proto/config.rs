@@ -564,14 +564,6 @@ impl Config {
         self.fec
     }
 
-    /// Makes the sender take only the general paths, so that tests can compare the fast ones.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_fast_paths(mut self) -> Self {
-        self.fast_paths = false;
-        self
-    }
-
     /// Limits how many datagrams a paced connection sends back to back, from 2 to 44.
     ///
     /// The default of 44 fills one GSO batch, and is not a strict limit. With it, bursts shrink to

@@ -14,3 +14,10 @@ pub fn config_for_host(config: &Config, host: &str) -> Result<Option<Config>, Se
     let provider = security.for_host(host)?;
     Ok(provider.map(|it| config.clone().with_provider(it)))
 }
+
+/// Makes the sender take only the general paths, so that tests can compare the fast ones.
+#[must_use]
+pub fn without_fast_paths(mut config: Config) -> Config {
+    config.fast_paths = false;
+    config
+}

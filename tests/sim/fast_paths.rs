@@ -69,7 +69,7 @@ fn fast_paths_match_the_general_paths() {
             _ => Congestion::NewReno,
         };
         let fast = Config::default().with_congestion(congestion);
-        let general = fast.clone().without_fast_paths();
+        let general = aqueduct_proto::internal::without_fast_paths(fast.clone());
         for (path, link) in links.into_iter().enumerate() {
             let requests = [256, 3_000].map(Traffic::Requests).into_iter();
             for traffic in requests.chain([Traffic::Bulk, Traffic::SlowReader]) {

@@ -191,7 +191,6 @@ pub struct UdpTraffic {
 
 impl UdpTraffic {
     /// Counts packets that were sent. The sums wrap, which spares each packet an overflow check.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn on_sent(&mut self, packets: usize, bytes: usize) {
         self.packets_sent = self.packets_sent.wrapping_add(len_u64(packets));
@@ -199,7 +198,6 @@ impl UdpTraffic {
     }
 
     /// Counts packets that were received.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn on_received(&mut self, packets: usize, bytes: usize) {
         self.packets_received = self.packets_received.wrapping_add(len_u64(packets));
