@@ -87,7 +87,7 @@ impl Connection {
 
     /// Returns whether the peer's RTT is as low as on loopback: the minimum RTT is below 250 µs, or a
     /// nearby peer is short of buffer space.
-    pub fn is_near(&self) -> bool {
+    pub(crate) fn is_near(&self) -> bool {
         is_near(&self.recovery)
     }
 

@@ -107,7 +107,7 @@ impl PacketNumber {
     }
 
     /// Subtracts `count`, or returns `None` on underflow.
-    pub const fn checked_minus(self, count: u64) -> Option<Self> {
+    pub(crate) const fn checked_minus(self, count: u64) -> Option<Self> {
         match self.0.checked_sub(count) {
             Some(number) => Some(PacketNumber(number)),
             None => None,

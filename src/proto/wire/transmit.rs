@@ -165,7 +165,7 @@ impl Batch {
     }
 
     /// Returns how many more datagrams fit. `size` must be the size of the earlier datagrams.
-    pub fn room_for_more(&self, size: usize) -> usize {
+    pub(crate) fn room_for_more(&self, size: usize) -> usize {
         if self.ended {
             return 0;
         }

@@ -27,11 +27,11 @@ const SENDERS_MAX: usize = 64;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CHECKS: u32 = 24;
 /// The timeout for each step of reporting a failure to the sender, and for closing the stream.
-const FAREWELL: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the ACK of a FIN that the sender does not need.
 const LAST_ACK: Duration = Duration::from_secs(1);
 /// The most bytes to read and discard after reporting a failure, before closing the stream.
-const FAREWELL_BYTES: u64 = 64 << 20;
+const DRAIN_BYTES_MAX: u64 = 64 << 20;
 
 /// The state shared by the threads that serve senders.
 #[derive(Clone)]
@@ -260,11 +260,11 @@ impl Receiver {
             | Err(Failure::PeerGone { .. } | Failure::AtPeer { .. } | Failure::Incomplete { .. }) =>
                 {}
             // If the report cannot be sent, the sender is gone. The caller still gets the failure.
-            Err(failure) => drop(say_farewell(&stream, failure)),
+            Err(failure) => drop(report_failure(&stream, failure)),
         }
         // Only the last handle resets a stream that has unread data.
         drop(admitted);
-        transport::close(stream, FAREWELL);
+        transport::close(stream, CLOSE_TIMEOUT);
         result
     }
 
@@ -328,19 +328,19 @@ fn end_briefly(stream: &Stream) {
 
 /// Sends `failure` to the sender, then discards input until the sender stops. Closing a stream with
 /// unread data would reset the stream, and the sender might never read the failure.
-fn say_farewell(stream: &Stream, failure: &Failure) -> io::Result<()> {
+fn report_failure(stream: &Stream, failure: &Failure) -> io::Result<()> {
     let problem = match failure {
         Failure::Interrupted => Problem::Other,
         failure => failure.problem(),
     };
-    stream.set_write_timeout(Some(FAREWELL))?;
-    stream.set_read_timeout(Some(FAREWELL))?;
+    stream.set_write_timeout(Some(CLOSE_TIMEOUT))?;
+    stream.set_read_timeout(Some(CLOSE_TIMEOUT))?;
     Frame::Failed {
         problem,
         text: failure.to_string(),
     }
     .write(&mut &*stream)?;
     stream.shutdown(Shutdown::Write)?;
-    io::copy(&mut stream.take(FAREWELL_BYTES), &mut io::sink())?;
+    io::copy(&mut stream.take(DRAIN_BYTES_MAX), &mut io::sink())?;
     Ok(())
 }

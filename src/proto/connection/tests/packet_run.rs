@@ -101,7 +101,7 @@ impl Pair {
 /// many packets were received by the fast path.
 fn run_ops(config: &Config, ops: &[Op], is_per_packet: bool) -> (Vec<String>, usize) {
     let mut pair = Pair::open(match is_per_packet {
-        true => config.clone().without_fast_paths(),
+        true => crate::internal::without_fast_paths(config.clone()),
         false => config.clone(),
     });
     (pair.uses_gro, pair.uses_fast_path) = (true, !is_per_packet);

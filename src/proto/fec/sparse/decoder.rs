@@ -55,8 +55,8 @@ impl SparseDecoder {
         let Some(block) = self.block else {
             return false;
         };
-        let is_last = |(at, it): (&usize, &Box<[u8]>)| at + it.len() / SYMBOL_BYTES == block.cells;
-        let wait = match self.packets.last_key_value().is_some_and(is_last) {
+        let last = self.packets.last_key_value();
+        let wait = match last.is_some_and(|(at, it)| at + it.len() / SYMBOL_BYTES == block.cells) {
             true => 0,
             false => self.tried_with / RETRY_PARTS,
         };
