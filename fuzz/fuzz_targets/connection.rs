@@ -153,8 +153,9 @@ impl Driver {
             + 2 * DATAGRAM_BYTES_QUEUED_MAX
             // Forward error correction keeps a copy of data that the application has already read,
             // and coding symbols for both directions.
-            + aqueduct::limits::REPAIR_BLOCK_BYTES_MAX
-            + 2 * 65 * aqueduct::limits::REPAIR_SYMBOLS_MAX;
+            + aqueduct::limits::REPAIR_HISTORY_BYTES_MAX
+            + window.max(40 << 10)
+            + buffer.max(40 << 10);
         Driver {
             now,
             endpoint: Endpoint::new(Arc::default(), [1; 32]),

@@ -9,12 +9,15 @@ use super::{SlidingDecoder, SlidingRepair};
 use crate::limits::REPAIR_DECODES_PER_SECOND;
 use crate::stream::Assembler;
 use crate::time::Time;
-use crate::wire::{Offset, range_len};
+use crate::wire::{Offset, len_u64, range_len};
 
 /// A burst may do as much decoding as the limit allows in this much time.
 const DECODE_BURST: Duration = Duration::from_millis(100);
 /// A long block counts as one more decoding for each this many bytes.
 const BYTES_PER_DECODE: usize = 2 << 20;
+
+/// This much repair is kept even with a smaller receive window. It suffices for any short block.
+const HELD_BYTES_MIN: u64 = 40 << 10;
 
 /// A valid repair packet.
 #[derive(Debug)]
@@ -76,15 +79,20 @@ impl DecodeLimit {
 
 impl Restorer {
     /// Adds a packet's symbols. Returns the start and the bytes of each range that they restore.
+    /// `window` is the receive window, which also bounds the symbols that are kept.
     pub(crate) fn add(
         &mut self,
         now: Time,
         repair: Incoming<'_>,
         stream: &Assembler,
+        window: u64,
     ) -> Option<Vec<(Offset, Vec<u8>)>> {
         match repair {
             Incoming::Sparse(repair) => {
                 self.sparse.add(&repair);
+                if len_u64(self.sparse.memory()) > window.max(HELD_BYTES_MIN) {
+                    self.sparse = SparseDecoder::default();
+                }
                 let may_decode =
                     self.sparse.is_ready(stream) && self.limit.admits(now, self.sparse.range());
                 may_decode.then(|| self.sparse.decode(stream))?

@@ -20,6 +20,7 @@ impl Connection {
         self.buffers.keep_history();
         self.arm_housekeeping(now);
         let stream = self.buffers.receiver.buffer();
+        let window = self.buffers.receiver.window();
         let is_needed =
             !stream.has_received(range.clone()) && range.end <= self.buffers.receiver.edge();
         let restored = match repair {
@@ -28,7 +29,7 @@ impl Connection {
                 // Even symbols that are not needed show that the next ones will need the history.
                 let restorer = self.buffers.fec.restorer();
                 is_needed
-                    .then(|| restorer.add(now, repair, stream))
+                    .then(|| restorer.add(now, repair, stream, window))
                     .flatten()
             }
             _ => None,

@@ -55,6 +55,28 @@ fn fec_packet_flood_costs_bounded_memory_and_cpu() {
     });
 }
 
+#[test]
+fn cells_that_restore_nothing_take_at_most_the_receive_window() {
+    let mut pair = lossy_pair();
+    let mut number = pair.client.recovery.next_number();
+    let (start, mut most) = (pair.server().buffers.receiver.rcv_nxt(), 0);
+    let mut payloads = SparseRepair::encode(&[&[1; 100_000]], 20_000, 1_000).unwrap();
+    for payload in &mut payloads {
+        // The block claims nearly the whole window, so these cells never suffice.
+        payload[6..10].copy_from_slice(&262_000_u32.to_be_bytes());
+        let mut buffer = [0; 1_200];
+        let mut packet = PacketBuilder::new(&mut buffer, Kind::Dgram, Some(cid(22)), number);
+        packet.offset(start.get() | 1 << 63);
+        packet.payload(payload);
+        let len = packet.finish();
+        pair.deliver(true, &buffer[..len]);
+        number = number.next();
+        most = most.max(pair.server().memory());
+    }
+    assert!((200 << 10..300 << 10).contains(&most), "{most}");
+    assert_eq!(pair.server().buffers.fec.recovered(), 0);
+}
+
 /// Sends 2,000 packets in a second, each of which could restore the next bytes.
 fn assert_flood_is_bounded(payload: fn(Offset) -> Vec<u8>) {
     let mut pair = lossy_pair();
