@@ -126,7 +126,8 @@ pub struct Info {
     pub bytes_spurious: u64,
     /// Packets that carried retransmitted data.
     pub packets_retransmitted: u64,
-    /// Bytes of the repair packets sent for forward error correction, including headers.
+    /// Bytes of the repair packets sent for forward error correction, including headers. The second copy
+    /// of a retransmission counts here, and not as retransmitted.
     pub repair_bytes_sent: u64,
     /// How many times the peer's FEC repair packets have recovered missing data. One recovery may
     /// cover several lost packets.

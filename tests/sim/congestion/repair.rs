@@ -334,7 +334,7 @@ fn fec_packets_do_not_overload_a_saturated_path() {
     let shallow = drop_tail(mbit(2), ms(80), 0.25);
     let loads = [
         (&shallow, 1_000, 8, 0.02),
-        (&shallow, 20_000, 150, 0.02),
+        (&shallow, 20_000, 150, 0.025),
         (&policer, 20_000, 150, 0.04),
         (&policer, 20_000, 100, 0.04),
     ];

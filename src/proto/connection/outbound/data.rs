@@ -57,6 +57,11 @@ impl Connection {
         self.buffers.sender.buffer().copy(range.clone(), payload);
         let len = packet.finish();
         batch.push(len);
+        if plan == Plan::LostCopy {
+            self.buffers.fec.on_repair_sent(len_u64(len));
+        } else if is_retransmission {
+            self.stats.on_retransmitted(len_u64(range_len(&range)));
+        }
         if self.buffers.fec.has_schedule() {
             self.report_to_schedule(now, plan, range.clone());
         }
@@ -98,9 +103,6 @@ impl Connection {
         flags: Flags,
     ) {
         let is_repair = self.buffers.sender.on_sent(flags.fin) || flags.retransmitted;
-        if flags.retransmitted {
-            self.stats.on_retransmitted(len_u64(range_len(&data)));
-        }
         self.buffers.datagrams.on_stream_sent();
         self.reach.on_data_sent(self.arrived() > 0, flags.fin);
         self.arm_housekeeping(now);

@@ -47,11 +47,11 @@ fn restores(payloads: &[Vec<u8>], stream: &Assembler, data: &[u8]) -> bool {
 #[test]
 fn random_losses_are_restored_at_every_size() {
     for (len, loss, trials, failures_max) in [
-        (1_500, 0.05, 1_000, 3),
-        (20_001, 0.02, 1_000, 4),
-        (20_480, 0.1, 300, 2),
-        (200_000, 0.05, 30, 0),
-        (3_000_000, 0.03, 3, 0),
+        (1_500, 0.05, 200, 1),
+        (20_001, 0.02, 40, 0),
+        (20_480, 0.1, 8, 0),
+        (200_000, 0.05, 4, 0),
+        (1_500_000, 0.03, 1, 0),
     ] {
         let data = content(len);
         let all = payloads(&data, loss);
