@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_kv::KvClient;
+use aqueduct_raft::internal::Schema;
 use aqueduct_rpc::internal::{CallWindow, TaskClock, size_class};
 use aqueduct_rpc::msg::{Codec, IdemKey, Postcard, RpcError, Sequencer, code};
 use bytes::Bytes;
@@ -132,7 +133,8 @@ impl<S: StateMachine> ChainClient<S> {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn connect(control: Vec<String>, config: ClientConfig) -> Result<Self, ChainError> {
-        let shared = Shared::connect(control, config, S::NAME).await?;
+        let schema = Schema::of::<(), S::Command>();
+        let shared = Shared::connect(control, config, S::NAME, schema).await?;
         Ok(ChainClient {
             shared: Arc::new(shared),
             machine: PhantomData,
@@ -214,6 +216,7 @@ impl Shared {
         control: Vec<String>,
         config: ClientConfig,
         machine: &'static str,
+        schema: Schema,
     ) -> Result<Self, ChainError> {
         let name = ChainName::new(config.cluster, &config.chain).map_err(ChainError::Invalid)?;
         let mut kv = aqueduct_kv::ClientConfig::new(config.cluster);
@@ -223,6 +226,8 @@ impl Shared {
         let view = control.read().await.map_err(ChainError::Control)?;
         let chain = view.chain(machine).map_err(ChainError::Incompatible)?;
         let chain = chain.ok_or(ChainError::UnknownChain(config.chain))?;
+        let checked = view.check_types(&chain, |it| schema.check_commands(it));
+        checked.map_err(ChainError::Incompatible)?;
         let peers = Arc::new(Peers::new(name, config.transport, Vec::new()));
         peers.retain(&chain);
         let (publish, chain) = watch::channel(Arc::new(chain));

@@ -1,12 +1,14 @@
 //! A chain's keys in the control plane.
 //!
 //! `chain/NAME/config` is the membership record. A replica creates `chain/NAME/live/LEASE` before
-//! the record lists it, and that key exists until the lease ends.
+//! the record lists it, and that key exists until the lease ends. So does `chain/NAME/layout/LEASE`,
+//! which holds the shapes of the replica's types.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use aqueduct_kv::{Answer, Cmd, Consistency, Expect, KvClient, KvError, Versioned};
+use aqueduct_raft::internal::Schema;
 use bytes::Bytes;
 
 use crate::membership::Chain;
@@ -23,9 +25,26 @@ pub(crate) struct View {
     pub(crate) rev: u64,
     pub(crate) record: Option<Versioned>,
     pub(crate) live: BTreeSet<u64>,
+    /// The encoded schema of each lease whose replica has one.
+    schemas: BTreeMap<u64, Bytes>,
 }
 
 impl View {
+    /// Checks the types of each running member.
+    pub(crate) fn check_types(
+        &self,
+        chain: &Chain,
+        check: impl Fn(&Schema) -> Result<(), String>,
+    ) -> Result<(), String> {
+        for member in &chain.members {
+            if let Some(schema) = self.schemas.get(&member.lease) {
+                let checked = Schema::decode(schema).and_then(|it| check(&it));
+                checked.map_err(|why| format!("replica {}: {why}", member.id))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the membership, or why it does not suit this state machine.
     pub(crate) fn chain(&self, machine: &str) -> Result<Option<Chain>, String> {
         let chain = self.record.as_ref().map(|it| Chain::decode(&it.value));
@@ -50,6 +69,7 @@ impl Control {
 
     pub(crate) async fn read(&self) -> Result<View, KvError> {
         let (mut view, mut after) = (View::default(), None);
+        let types = format!("{}layout/", self.prefix);
         loop {
             let is_first = after.is_none();
             let page = self
@@ -65,6 +85,8 @@ impl Control {
             for (key, record) in page.records {
                 if key == self.record_key() {
                     view.record = Some(record);
+                } else if key.starts_with(types.as_bytes()) {
+                    view.schemas.extend(record.lease.zip(Some(record.value)));
                 } else {
                     view.live.extend(record.lease);
                 }
@@ -94,18 +116,25 @@ impl Control {
     }
 
     /// Takes a lease for a replica, and returns its ID.
-    pub(crate) async fn register(&self, id: u64, ttl: Duration) -> Result<u64, KvError> {
+    pub(crate) async fn register(
+        &self,
+        id: u64,
+        ttl: Duration,
+        schema: Bytes,
+    ) -> Result<u64, KvError> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let Answer::Granted { id: lease } = self.kv.execute(Cmd::LeaseGrant { ttl_ms }).await?
         else {
             return Err(KvError::Nonsense);
         };
-        let put = Cmd::Put {
-            key: format!("{}live/{lease}", self.prefix).into(),
-            value: id.to_string().into(),
+        let put = |kind, value| Cmd::Put {
+            key: format!("{}{kind}/{lease}", self.prefix).into(),
+            value,
             lease: Some(lease),
         };
-        self.kv.execute(put).await.map(|_| lease)
+        let types = self.kv.execute(put("layout", schema));
+        let live = self.kv.execute(put("live", id.to_string().into()));
+        tokio::try_join!(types, live).map(|_| lease)
     }
 
     /// Ends a lease and the session, which would otherwise expire by themselves.

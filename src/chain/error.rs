@@ -27,7 +27,7 @@ pub enum ChainError {
     /// The request is invalid or exceeds a limit. It was not applied.
     #[error("{0}")]
     Invalid(String),
-    /// The chain runs another state machine, or a release that this one cannot talk to.
+    /// The chain runs another state machine, other types, or a release that this one cannot talk to.
     #[error("incompatible chain: {0}")]
     Incompatible(String),
 }
@@ -47,7 +47,8 @@ pub enum NodeError {
         /// What is wrong with it.
         what: String,
     },
-    /// The directory belongs to another replica, chain, cluster or release, or is in use.
+    /// The directory belongs to another replica, chain, cluster or release, is in use, or would be
+    /// misread with these types.
     #[error("cannot use {}: {why}", path.display())]
     WrongDirectory {
         /// The directory.
@@ -63,7 +64,7 @@ pub enum NodeError {
     /// [`NodeConfig::accept_loss`](crate::NodeConfig::accept_loss).
     #[error(transparent)]
     Conflict(Conflict),
-    /// The chain runs another state machine, or a release that this one cannot talk to.
+    /// The chain runs another state machine, other types, or a release that this one cannot talk to.
     #[error("incompatible chain: {0}")]
     Incompatible(String),
     /// The disk or the socket failed.

@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use aqueduct_net::tokio::Endpoint;
+use aqueduct_raft::internal::Schema;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -81,14 +82,18 @@ impl<S: StateMachine> ChainNode<S> {
     /// Opens the data directory and starts the replica, without waiting for the control plane.
     ///
     /// # Errors
-    /// If a setting is invalid, or the directory is damaged or belongs to another replica.
+    /// If a setting is invalid, or the directory is damaged, belongs to another replica or would be
+    /// misread with these types.
     ///
     /// # Cancel safety
     /// Cancelling leaves nothing running.
     pub async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<Self, NodeError> {
         let (name, address) = config.check(&endpoint)?;
         let identity = name.identity(config.id);
-        let (storage, contents) = Storage::open::<S>(&config.directory, identity).await?;
+        let schema = Schema::of::<S, S::Command>();
+        let encoded = schema.encode().map_err(NodeError::Config)?;
+        let opening = Storage::open::<S>(&config.directory, identity, &schema);
+        let (mut storage, contents) = opening.await?;
         let retained = disk::retained_bytes(&config, &storage);
         let (state, committed) = (contents.state, contents.committed);
         let restoring = move || {
@@ -105,6 +110,7 @@ impl<S: StateMachine> ChainNode<S> {
             let why = format!("{} has no data to recover from", config.directory.display());
             return Err(NodeError::Config(why));
         }
+        storage.save_schema().await?;
         let listener = endpoint.listen()?;
         let (jobs, job_queue) = mpsc::channel(1);
         let peers = Peers::new(
@@ -122,7 +128,7 @@ impl<S: StateMachine> ChainNode<S> {
         network.spawn(service::serve(shared.clone(), listener, links));
         network.spawn(upstream::run(shared.clone(), link_queue));
         network.spawn(downstream::run(shared.clone()));
-        network.spawn(lease::run(shared.clone(), address));
+        network.spawn(lease::run(shared.clone(), address, (schema, encoded)));
         network.spawn(member_search::run(shared.clone()));
         let mut disk = JoinSet::new();
         disk.spawn(disk::run(shared.clone(), storage, job_queue));

@@ -13,7 +13,7 @@ use std::io::{self, Cursor, Write as _};
 use std::path::{Path, PathBuf};
 
 use aqueduct_raft::internal::{
-    DiskFailure, create_directory, make_private, retry_while_busy, trust_entries,
+    DiskFailure, InUse, Schema, create_directory, make_private, retry_while_busy, trust_entries,
 };
 use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
 use aqueduct_rpc::msg::{Codec, Postcard};
@@ -69,6 +69,8 @@ pub(crate) struct Storage {
     me: PeerIdentity,
     /// `None` while the files are moved.
     log: Option<RedbLog<Types>>,
+    /// The encoded types to record in the log.
+    schema: Bytes,
     steps: Steps,
     incoming: Option<NewSnapshot>,
     stamp: Stamp,
@@ -96,13 +98,14 @@ impl Storage {
     pub(crate) async fn open<S: StateMachine>(
         directory: &Path,
         me: PeerIdentity,
+        schema: &Schema,
     ) -> Result<(Storage, Contents<S>), NodeError> {
         let open = || {
-            let (path, identity) = (directory.to_owned(), me.clone());
-            blocking(move || open_files(&path, &identity))
+            let (path, identity, schema) = (directory.to_owned(), me.clone(), schema.clone());
+            blocking(move || open_files(&path, &identity, &schema))
         };
         let is_busy = |it: &_| matches!(it, NodeError::WrongDirectory { why, .. } if why == IN_USE);
-        let (mut log, snapshot, snapshot_bytes, resumed_move) =
+        let (mut log, schema, snapshot, snapshot_bytes, resumed_move) =
             retry_while_busy(open, is_busy).await?;
         let entries = log.try_get_log_entries(..).await;
         let entries = entries.map_err(io::Error::other)?;
@@ -110,6 +113,7 @@ impl Storage {
             directory: directory.to_owned(),
             me,
             log: Some(log),
+            schema,
             steps: Steps::default(),
             incoming: None,
             stamp: Stamp::default(),
@@ -188,6 +192,12 @@ impl Storage {
             writes,
             committed: self.committed,
         })
+    }
+
+    /// Records the types. Call it once all stored writes have been decoded with them.
+    pub(crate) async fn save_schema(&mut self) -> Result<(), NodeError> {
+        let schema = self.schema.clone();
+        Ok(self.log()?.save_schema(schema).await?)
     }
 
     pub(crate) fn stamp(&self) -> Stamp {
@@ -318,6 +328,7 @@ impl Storage {
         (self.log, self.stamp) = (Some(log), Stamp::default());
         (self.committed, self.last, self.next_record) = (0, 0, 0);
         self.records.clear();
+        self.save_schema().await?;
         Ok(path)
     }
 
@@ -458,10 +469,20 @@ pub(crate) async fn blocking<T: Send + 'static>(
 
 const IN_USE: &str = "another process is using it";
 
-/// The log, the snapshot, the size of the snapshot, and the result of [`files::resume_move`].
-type Files<S> = (RedbLog<Types>, Option<Snapshot<S>>, u64, Option<PathBuf>);
+/// The log, the schema to record, the snapshot, its size, and the result of [`files::resume_move`].
+type Files<S> = (
+    RedbLog<Types>,
+    Bytes,
+    Option<Snapshot<S>>,
+    u64,
+    Option<PathBuf>,
+);
 
-fn open_files<S: StateMachine>(directory: &Path, me: &PeerIdentity) -> Result<Files<S>, NodeError> {
+fn open_files<S: StateMachine>(
+    directory: &Path,
+    me: &PeerIdentity,
+    schema: &Schema,
+) -> Result<Files<S>, NodeError> {
     create_directory(directory).map_err(|error| wrong(directory, error))?;
     let moved = files::resume_move(directory)?;
     let has_snapshot = directory.join(SNAPSHOT).try_exists()?;
@@ -469,16 +490,19 @@ fn open_files<S: StateMachine>(directory: &Path, me: &PeerIdentity) -> Result<Fi
         return Err(damaged(directory, LOG, "it is missing or empty"));
     }
     let log = open_log(directory, me)?;
+    let (state, commands) = (has_snapshot.then_some(0), 0);
+    let schema = schema.adopt(log.schema().as_deref(), InUse { state, commands });
+    let schema = schema.map_err(|why| wrong(directory, why))?;
     for name in [UNFINISHED, INCOMING] {
         let _ = fs::remove_file(directory.join(name));
     }
     make_private(directory, files::is_own);
     if !has_snapshot {
-        return Ok((log, None, 0, moved));
+        return Ok((log, schema, None, 0, moved));
     }
     let file = File::open(directory.join(SNAPSHOT))?;
     match Encoded::check(&file).and_then(|mut it| it.decode()) {
-        Ok(snapshot) => Ok((log, Some(snapshot), file.metadata()?.len(), moved)),
+        Ok(snapshot) => Ok((log, schema, Some(snapshot), file.metadata()?.len(), moved)),
         Err(error @ FormatError::Version(_)) => Err(wrong(directory, error)),
         Err(error) => Err(damaged(directory, SNAPSHOT, error)),
     }

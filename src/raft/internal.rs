@@ -16,6 +16,7 @@ pub use crate::local::{
 };
 pub use crate::node::{recode_snapshot, start_on};
 pub use crate::private::{make_private, private_file};
+pub use crate::schema::{InUse, Schema};
 pub use crate::snapshots::{CURRENT, SnapshotDir, TempFile, Transfer, is_intact};
 pub use crate::wire::{APPEND, PRE_VOTE, SNAPSHOT, VOTE, is_client_compatible, wire_version};
 

@@ -43,6 +43,7 @@ mod private;
 mod profile;
 mod reads;
 mod refusal;
+mod schema;
 mod server;
 mod settings;
 mod snapshots;

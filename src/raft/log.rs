@@ -19,6 +19,7 @@ mod handle;
 mod open;
 mod receipt;
 mod recent;
+mod schema;
 mod seal;
 mod sizes;
 mod storage;

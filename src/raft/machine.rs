@@ -5,8 +5,8 @@ use serde::de::DeserializeOwned;
 
 /// A deterministic state machine, of which every Raft node or chain replica runs a copy.
 ///
-/// The state and the commands are stored with postcard, so a later version of the program must
-/// still decode them. Each message may take up to 4 MiB. `clone` runs under the replica's lock
+/// The state and the commands are stored with postcard, and a later version of the program is refused
+/// if it would misread them. Each message may take up to 4 MiB. `clone` runs under the replica's lock
 /// whenever a snapshot is taken, so it should be cheap. The clone must not see later commands.
 ///
 /// ```

@@ -18,6 +18,7 @@ mod leadership_transfer;
 mod peer;
 mod protection;
 mod quorum;
+mod schema;
 mod shared_settings;
 mod snapshot;
 mod votes;
@@ -45,7 +46,7 @@ use super::identify::Identifier;
 use super::keys::NodeKeys;
 use super::latency::Latency;
 use super::log::{LogHandle, RecentEntries, RedbLog, Unflushed};
-use super::wire::{AHEAD_FEATURE, Header, wire_version};
+use super::wire::{AHEAD_FEATURE, Header, SCHEMA_FEATURE, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_proto::crypto::PeerKey;
@@ -54,7 +55,7 @@ use aqueduct_rpc::msg::{
     ClientConfig, Codec, CodecError, Hello, NAME_BYTES_MAX, Postcard, ServerConfig,
 };
 
-use super::settings::Settings;
+use super::settings::{Program, Settings};
 
 /// The initial backoff between connection attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -166,6 +167,12 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     pub fn node_keys(mut self, keys: impl IntoIterator<Item = (C::NodeId, PeerKey)>) -> Self {
         let encode = |(id, key)| Some((PeerIdentity::of(self.me.cluster, &id).ok()?.node, key));
         self.settings.keys = NodeKeys(Arc::new(keys.into_iter().filter_map(encode).collect()));
+        self
+    }
+
+    /// Uses no connection to a peer that `program` rejects.
+    pub(crate) fn program(mut self, program: Arc<dyn Program>) -> Self {
+        self.settings.program = Some(program);
         self
     }
 
@@ -331,6 +338,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
                 seed: u64::from_ne_bytes(seed),
                 shared_settings: String::new(),
                 keys: NodeKeys::default(),
+                program: None,
             },
             log: None,
             recent: None,
@@ -434,8 +442,9 @@ impl<C: RaftTypeConfig> RaftNet<C> {
 
 impl<C: RaftTypeConfig> Shared<C> {
     fn hello(&self) -> Hello {
+        let schema = self.settings.program.as_ref().map_or(0, |_| SCHEMA_FEATURE);
         Hello {
-            features: AHEAD_FEATURE | self.gate().map_or(0, |_| IDENTIFY_FEATURE),
+            features: AHEAD_FEATURE | schema | self.gate().map_or(0, |_| IDENTIFY_FEATURE),
             cluster: self.me.cluster,
             node: self.me.node.clone(),
             incarnation: self.settings.seed,
@@ -491,6 +500,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             backoff_max: self.settings.backoff_max,
             identifier: self.identifier.clone(),
             keys: self.settings.keys.clone(),
+            program: self.settings.program.clone(),
             problem: Arc::default(),
             last_resolved: Arc::default(),
         };

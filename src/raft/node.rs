@@ -4,6 +4,7 @@ mod config;
 mod directory;
 mod error;
 mod format;
+mod program;
 mod running;
 mod runtime;
 mod state;

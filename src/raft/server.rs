@@ -33,7 +33,7 @@ use super::settings::Settings;
 use super::wire::has_inconsistent_entries;
 use super::wire::{
     APPEND, APPEND_AHEAD, CAMPAIGN, Fault, FaultKind, Header, IDENTIFY, INSTALL_CHUNK, PRE_VOTE,
-    RESERVE, SNAPSHOT, VOTE, encode_response, wire_version,
+    RESERVE, SCHEMA, SNAPSHOT, VOTE, encode_response, wire_version,
 };
 
 /// The limit on concurrent requests larger than 64 KiB. Further large requests wait, and each
@@ -334,7 +334,13 @@ where
             _ if body.is_buffered() => None,
             _ => self.large_requests.acquire().await.ok(),
         };
-        let peer = &cx.peer;
+        let (peer, method) = (&cx.peer, cx.method);
+        let unknown = || {
+            Status::refused(
+                code::UNKNOWN_METHOD,
+                format!("unknown method {method:#06x}"),
+            )
+        };
         let response = match cx.method {
             APPEND | APPEND_AHEAD => {
                 let body = self.read_body(body).await?;
@@ -349,10 +355,8 @@ where
                 encode_response(&self.install_chunk(peer, self.read_body(body).await?).await)
             }
             SNAPSHOT => encode_response(&self.receive(peer, body).await),
-            method => {
-                let text = format!("unknown method {method:#06x}");
-                return Err(Status::refused(code::UNKNOWN_METHOD, text));
-            }
+            SCHEMA => self.settings.program.as_ref().ok_or_else(unknown)?.schema(),
+            _ => return Err(unknown()),
         };
         Ok(Reply::Whole(response))
     }

@@ -1,8 +1,14 @@
 //! The settings that the client and server sides of a Raft network share.
 
+use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::keys::NodeKeys;
+use super::schema::Schema;
 
 /// The values set through `RaftNetBuilder`.
 #[derive(Clone, Debug)]
@@ -20,4 +26,14 @@ pub(super) struct Settings {
     /// A description of the settings that all nodes must share.
     pub(super) shared_settings: String,
     pub(super) keys: NodeKeys,
+    pub(super) program: Option<Arc<dyn Program>>,
+}
+
+/// The application on this node, which decides with which peers it can replicate.
+pub(crate) trait Program: Debug + Send + Sync + RefUnwindSafe {
+    /// Returns the encoded schema.
+    fn schema(&self) -> Bytes;
+
+    /// Checks a peer's schema, which is `None` if its release has none.
+    fn check_peer(&self, theirs: Option<&Schema>) -> Result<(), String>;
 }

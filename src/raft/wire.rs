@@ -36,6 +36,10 @@ pub(crate) const RESERVE: u16 = 0x010a;
 pub(crate) const APPEND_AHEAD: u16 = 0x010b;
 /// The bit of HELLO's `features` with which a node announces [`APPEND_AHEAD`].
 pub(crate) const AHEAD_FEATURE: u32 = 2;
+/// The method that returns the shapes of the application's types.
+pub(crate) const SCHEMA: u16 = 0x010c;
+/// The bit of HELLO's `features` with which a node announces [`SCHEMA`].
+pub(crate) const SCHEMA_FEATURE: u32 = 4;
 
 /// The message version for openraft 0.9.
 const WIRE_0_9: u16 = 0x0009;

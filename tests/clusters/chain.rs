@@ -19,6 +19,7 @@ mod running_members;
 mod simulation;
 mod stored;
 mod tcp;
+mod types;
 mod world;
 
 use aqueduct_clusters::{history, linearizability, mode, register};

@@ -23,6 +23,7 @@ mod snapshots;
 mod store;
 mod stored;
 mod tcp;
+pub(crate) mod types;
 
 use std::io::Cursor;
 

@@ -6,8 +6,10 @@ use std::time::Duration;
 use aqueduct_kv::internal::LeaseView;
 use aqueduct_kv::{ClientConfig, KvClient, KvError};
 use aqueduct_net::tokio::Stream;
+use aqueduct_raft::internal::Schema;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{self, Hello, Mismatch, RpcError};
+use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use super::config::NodeConfig;
@@ -28,16 +30,18 @@ struct Participant<'a, S: StateMachine> {
     control: &'a Control,
     lease: u64,
     address: &'a str,
+    schema: &'a Schema,
 }
 
 /// Takes one lease after another. Returns only if the replica can never be part of the chain.
 pub(super) async fn run<S: StateMachine>(
     shared: Arc<Shared<S>>,
     address: String,
+    (schema, encoded): (Schema, Bytes),
 ) -> Result<(), NodeError> {
     let mut has_registered = false;
     loop {
-        let (control, lease) = match register(&shared).await {
+        let (control, lease) = match register(&shared, encoded.clone()).await {
             Ok(registration) => registration,
             Err(error) => {
                 shared.set_problem(Some(format!("control plane: {error}")));
@@ -55,6 +59,7 @@ pub(super) async fn run<S: StateMachine>(
             control: &control,
             lease,
             address: &address,
+            schema: &schema,
         };
         let (why, has_failed) = tokio::select! {
             () = renew(&shared, &control, lease) => ("its lease has ended".to_owned(), false),
@@ -105,7 +110,10 @@ pub(super) async fn release(registration: Option<Registration>) {
     }
 }
 
-async fn register<S: StateMachine>(shared: &Shared<S>) -> Result<Registration, KvError> {
+async fn register<S: StateMachine>(
+    shared: &Shared<S>,
+    schema: Bytes,
+) -> Result<Registration, KvError> {
     let config = &shared.config;
     let mut kv = ClientConfig::new(config.cluster);
     kv.transport = config.control_transport.clone();
@@ -114,7 +122,7 @@ async fn register<S: StateMachine>(shared: &Shared<S>) -> Result<Registration, K
     let kv = KvClient::connect(config.control.clone(), kv).await?;
     let control = Control::new(kv, &config.chain);
     let sent_at = shared.now();
-    let lease = control.register(config.id, config.lease).await?;
+    let lease = control.register(config.id, config.lease, schema).await?;
     shared.with(|core| {
         core.replica
             .extend_lease(LeaseView::new(config.lease, sent_at).lost_at());
@@ -154,6 +162,11 @@ impl<S: StateMachine> Participant<'_, S> {
                 return Ok("its lease has ended");
             }
             let chain = view.chain(S::NAME).map_err(NodeError::Incompatible)?;
+            // A member was compared when it joined, and so is each replica that joins after it.
+            if let Some(chain) = chain.as_ref().filter(|it| !it.role(self.lease).is_member()) {
+                let checked = view.check_types(chain, |it| self.schema.check_member(it));
+                checked.map_err(NodeError::Incompatible)?;
+            }
             if let Some((chain, (adopted, _))) =
                 chain.as_ref().zip(shared.membership.borrow().as_ref())
                 && !chain.may_follow(adopted)

@@ -38,6 +38,8 @@ pub(super) struct Contents<C: RaftTypeConfig> {
     pub(super) sizes: Sizes,
     /// The stored records of the cluster's data directories, as of when the file was opened.
     pub(super) ledger: Option<Ledger>,
+    /// The encoded types of the application, if it has recorded them.
+    pub(super) schema: Option<bytes::Bytes>,
     /// Where the log ended when the file was opened.
     pub(super) opened_at: LogPosition,
 }
@@ -187,6 +189,7 @@ pub(super) fn read<C: RaftTypeConfig>(
         tail,
         sizes,
         ledger: ledger(db)?,
+        schema: record(db, disk::SCHEMA)?,
         opened_at: LogPosition::default(),
     };
     contents.opened_at = contents.end();

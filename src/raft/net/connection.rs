@@ -21,9 +21,10 @@ use tokio::time::MissedTickBehavior;
 
 use super::failure::{Failure, FailureHandling, FailureTracker};
 use super::shared_settings::difference;
-use super::{BACKOFF_MIN, lock};
+use super::{BACKOFF_MIN, lock, schema};
 use crate::identify::{Identifier, REFUSED};
 use crate::keys::NodeKeys;
+use crate::settings::Program;
 
 /// The limit on concurrent handshakes with an unresponsive peer.
 const HANDSHAKES_MAX: usize = 8;
@@ -38,6 +39,7 @@ pub(super) struct Target {
     pub(super) addr: String,
     pub(super) hello: Hello,
     pub(super) keys: NodeKeys,
+    pub(super) program: Option<Arc<dyn Program>>,
     pub(super) config: ClientConfig,
     /// The timeout for resolving the name and completing the handshake.
     pub(super) connect_timeout: Duration,
@@ -83,15 +85,25 @@ impl Target {
         }
     }
 
-    /// Connects, and performs the IDENTIFY exchange, in which the nodes check each other's data
-    /// directories.
+    /// Connects, and checks the peer's data directory (IDENTIFY) and its types.
     async fn open(&self) -> Result<RpcClient, String> {
-        let opened = tokio::time::timeout(self.connect_timeout, self.clone().handshake()).await;
+        let timeout = self.connect_timeout;
+        let opened = tokio::time::timeout(timeout, self.clone().handshake()).await;
         let client = opened.map_err(|_| "the handshake timed out".to_owned())??;
-        if let Some(identifier) = &self.identifier {
-            identifier.identify(&client, self.connect_timeout).await?;
-        }
-        Ok(client)
+        let identified = async {
+            match &self.identifier {
+                Some(identifier) => identifier.identify(&client, timeout).await,
+                None => Ok(()),
+            }
+        };
+        let compared = async {
+            match &self.program {
+                Some(program) => program.check_peer(schema::ask(&client, timeout).await?.as_ref()),
+                None => Ok(()),
+            }
+        };
+        let (identified, compared) = tokio::join!(identified, compared);
+        identified.and(compared).map(|()| client)
     }
 
     fn admits(&self, client: &RpcClient) -> bool {

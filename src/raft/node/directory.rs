@@ -4,6 +4,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::config::NodeConfig;
 use super::error::NodeError;
 use super::format::Format;
@@ -14,23 +16,30 @@ use crate::identity::PeerIdentity;
 use crate::local::StartError;
 use crate::log::{OpenError, RedbLog};
 use crate::private::make_private;
+use crate::schema::{InUse, Schema};
 use crate::snapshots::CURRENT;
 
 const LOG: &str = "log.redb";
 const RECEIPT: &str = "log.redb.receipt";
 
-/// Opens the store. Tests supply a `log` that is not in the directory.
+/// Opens the store, and returns it with the schema to record once the log has been replayed. Tests
+/// supply a `log` that is not in the directory.
 pub(super) async fn open(
     config: &NodeConfig,
     machine: MachineType,
+    schema: &Schema,
     log: Option<RedbLog<Types>>,
-) -> Result<Arc<Store>, NodeError> {
+) -> Result<(Arc<Store>, Bytes), NodeError> {
     let (me, owned) = (config.identity(machine.name)?, config.clone());
     let unusable = |why| NodeError::directory(&config.directory, why);
     let mut log = match log {
         Some(log) => log,
         None => open_log(&config.directory, &me).await.map_err(unusable)?,
     };
+    let has_snapshot = config.directory.join(STATE).join(CURRENT).exists();
+    let (state, commands) = (has_snapshot.then_some(0), 0);
+    let adopted = schema.adopt(log.schema().as_deref(), InUse { state, commands });
+    let adopted = adopted.map_err(unusable)?;
     let opening = tokio::task::spawn_blocking(move || {
         // Commands are checked before they are proposed.
         log.checks_entries = false;
@@ -46,7 +55,7 @@ pub(super) async fn open(
         .map_err(unusable)?;
     let is_own = |name: &str| [LOG, RECEIPT, STATE, CURRENT].contains(&name);
     make_private(&config.directory, is_own);
-    Ok(Arc::new(store))
+    Ok((Arc::new(store), adopted))
 }
 
 /// Converts the error of a node that was started from `directory`.

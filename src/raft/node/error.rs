@@ -59,7 +59,7 @@ pub enum NodeError {
     #[error("{0}")]
     Config(String),
     /// The directory is inaccessible, in use or corrupt, or belongs to another node, cluster, state
-    /// machine or release. Its data is left as it is.
+    /// machine or release, or this program would misread it. Its data is left as it is.
     #[error("cannot use {}: {why}", path.display())]
     Directory {
         /// The directory.

@@ -19,6 +19,7 @@ pub use self::requests::NodeStatus;
 use super::config::NodeConfig;
 use super::directory;
 use super::error::NodeError;
+use super::program::Application;
 use super::runtime::{Boxed, NodeRuntime};
 use super::state::MachineType;
 use super::store::{Store, Types};
@@ -58,11 +59,13 @@ impl Running {
         Box::pin(async move {
             config.check().map_err(NodeError::Config)?;
             (machine.default)().encode().map_err(NodeError::config)?;
+            let program = Application::new((machine.schema)()).map_err(NodeError::Config)?;
             let starting = async {
                 let (socket, log) = parts.unzip();
                 let endpoint = bind(&config, socket).await.map_err(NodeError::Listen)?;
-                let store = directory::open(&config, machine, log).await?;
-                Running::assemble(runtime.clone(), config, machine.name, endpoint, store).await
+                let opened = directory::open(&config, machine, &program.schema, log).await?;
+                let program = (machine.name, program);
+                Running::assemble(runtime.clone(), config, program, endpoint, opened).await
             };
             runtime.enter(starting).await
         })
@@ -71,14 +74,15 @@ impl Running {
     async fn assemble(
         runtime: Arc<NodeRuntime>,
         config: NodeConfig,
-        name: &str,
+        (name, program): (&str, Application),
         endpoint: Endpoint,
-        store: Arc<Store>,
+        (store, schema): (Arc<Store>, bytes::Bytes),
     ) -> Result<Self, NodeError> {
         let (id, log) = (config.id, store.log.clone());
         let listener = endpoint.listen().map_err(NodeError::Listen)?;
         let net = RaftNet::builder(endpoint.clone(), config.identity(name)?)
             .node_keys(config.keys.clone())
+            .program(Arc::new(program))
             .log(&log)
             .profile(&config.profile);
         let net = net.build().map_err(NodeError::config)?;
@@ -92,6 +96,8 @@ impl Running {
         let mut tasks = JoinSet::new();
         let local = LocalNode::start(settings, net.clone(), log, store.clone(), &mut tasks).await;
         let local = local.map_err(|error| directory::start_error(&config.directory, error))?;
+        let saved = local.log.save_schema(schema).await;
+        saved.map_err(NodeError::failed)?;
         let raft = local.raft.clone();
         let server = net.serve(listener, raft.clone());
         if config.members.keys().next() == Some(&id) {

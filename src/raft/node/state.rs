@@ -9,6 +9,7 @@ use openraft::{BasicNode, LogId, SnapshotMeta, StoredMembership};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::StateMachine;
+use crate::schema::Schema;
 
 /// An encoded response, or the reason why it has no readable encoding.
 pub(super) type Response = Result<Bytes, String>;
@@ -52,6 +53,7 @@ pub(super) struct MachineType {
     pub(super) name: &'static str,
     pub(super) default: fn() -> Box<dyn Machine>,
     pub(super) decode: Decode,
+    pub(super) schema: fn() -> Schema,
 }
 
 impl MachineType {
@@ -60,6 +62,7 @@ impl MachineType {
             name: S::NAME,
             default: || Box::new(S::default()),
             decode: |bytes| Ok(Box::new(decode_accepted::<S>(bytes)?)),
+            schema: Schema::of::<S, S::Command>,
         }
     }
 }

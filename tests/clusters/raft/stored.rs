@@ -9,6 +9,22 @@ use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError};
 use self::notes::{EARLY, Note, Notes, commands};
 use crate::kv::cluster::{STEP_TIMEOUT, run, until};
 
+/// Another type under the name of [`Notes`].
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Numbers(Vec<u64>);
+
+impl aqueduct_raft::StateMachine for Numbers {
+    const NAME: &str = "notes";
+    type Command = Note;
+    type Response = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: u64, _: Note) {}
+
+    fn query(&self, (): &()) {}
+}
+
 /// Returns the releases that have `RaftNode`.
 fn with_raft_node(releases: &[&'static str]) -> Vec<&'static str> {
     let first = releases.iter().position(|it| it.starts_with("929e5b1c"));
@@ -44,6 +60,10 @@ fn released_raft_node_opens_with_all_data() {
                 until(|| has(b"new note")).await;
                 node.shutdown().await.unwrap();
             }
+            // The directory has gained a record of its types.
+            let config = NodeConfig::new(1, [(1, "127.0.0.1:0")], archive.path(1));
+            let error = RaftNode::<Numbers>::start(config).await.unwrap_err();
+            assert!(error.to_string().contains("would misread"), "{error}");
         });
     }
 }

@@ -1,0 +1,42 @@
+//! The record of the application's types, which a log keeps for its owner.
+
+use std::io;
+
+use bytes::Bytes;
+use openraft::{ErrorSubject, ErrorVerb, RaftTypeConfig};
+
+use super::RedbLog;
+use super::disk::{SCHEMA, Write};
+use super::seal::seal;
+
+impl<C: RaftTypeConfig> RedbLog<C> {
+    /// Returns the encoded schema of the stored data, if one was recorded.
+    #[doc(hidden)]
+    pub fn schema(&self) -> Option<Bytes> {
+        self.lock().contents.schema.clone()
+    }
+
+    /// Records an encoded schema durably, unless it is the recorded one.
+    ///
+    /// # Errors
+    /// If the log cannot be written.
+    ///
+    /// # Cancel safety
+    /// A write that has started still completes.
+    #[doc(hidden)]
+    pub async fn save_schema(&self, schema: Bytes) -> io::Result<()> {
+        if self.schema().as_ref() == Some(&schema) {
+            return Ok(());
+        }
+        let saving = self.write(ErrorVerb::Write, ErrorSubject::Store, |state| {
+            let (name, sealed, durable) = (SCHEMA, seal(&schema)?, true);
+            state.contents.schema = Some(schema);
+            Ok(Write::Meta {
+                name,
+                sealed,
+                durable,
+            })
+        });
+        saving.await.map_err(io::Error::other)
+    }
+}

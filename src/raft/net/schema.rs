@@ -1,0 +1,23 @@
+//! Compares the application's types with those of a peer, before a connection to it is used.
+
+use std::time::Duration;
+
+use aqueduct_rpc::msg::CallOptions;
+use aqueduct_rpc::msg::tokio::RpcClient;
+use bytes::Bytes;
+
+use crate::schema::Schema;
+use crate::wire::{SCHEMA, SCHEMA_FEATURE};
+
+/// Returns the peer's schema, or `None` if its release has none.
+pub(super) async fn ask(client: &RpcClient, timeout: Duration) -> Result<Option<Schema>, String> {
+    if client.peer().features & SCHEMA_FEATURE == 0 {
+        return Ok(None);
+    }
+    let options = CallOptions {
+        timeout: Some(timeout),
+        ..CallOptions::default()
+    };
+    let response = client.call_with(SCHEMA, Bytes::new(), &options).await;
+    Schema::decode(&response.map_err(|error| error.to_string())?).map(Some)
+}

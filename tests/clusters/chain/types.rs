@@ -1,0 +1,41 @@
+//! Replicas and clients whose types would misread those of the chain.
+
+use aqueduct_chain::{ChainClient, ChainError, ChainNode, NodeError, ReadFrom, StateMachine};
+
+use super::cluster::{Cluster, client_config, endpoint, run};
+use crate::kv::cluster::STEP_TIMEOUT;
+use crate::raft::types::{Account, Appended, First, Inserted, MOVED, SIGNED};
+
+async fn join<S: StateMachine>(
+    cluster: &Cluster<Account<First>>,
+    id: u64,
+) -> Result<ChainNode<S>, NodeError> {
+    let node = ChainNode::start(endpoint().await, cluster.config(id)).await?;
+    node.serving().await.map(|()| node)
+}
+
+#[test]
+fn a_replica_or_client_that_would_misread_the_chain_is_refused() {
+    run(async {
+        let mut cluster = Cluster::<Account<First>>::new(1).await;
+        cluster.add([1, 2]).await;
+        let client = cluster.client().await;
+        client.execute(&First::Withdraw(29)).await.unwrap();
+        cluster.stop(2).await;
+        // Replica 2 has data, and the others have none.
+        for (ids, cause) in [([2, 2], "the stored data"), ([3, 4], "replica 1")] {
+            let moved = join::<Account<Inserted>>(&cluster, ids[0]).await;
+            let signed = join::<Account<First, i64>>(&cluster, ids[1]).await;
+            for (error, why) in [(moved.unwrap_err(), MOVED), (signed.unwrap_err(), SIGNED)] {
+                let error = error.to_string();
+                assert!(error.contains(cause) && error.contains(why), "{error}");
+            }
+        }
+        let (control, config) = (cluster.addresses.clone(), client_config(STEP_TIMEOUT));
+        let other = ChainClient::<Account<Inserted>>::connect(control, config).await;
+        assert!(matches!(other, Err(ChainError::Incompatible(why)) if why.contains(MOVED)));
+
+        let _tail = join::<Account<Appended>>(&cluster, 2).await.unwrap();
+        assert_eq!(client.query(&(), ReadFrom::Replica(2)).await, Ok(-29));
+    });
+}
