@@ -4,9 +4,9 @@
 //! `-- ID DIRECTORY ADDRESS_1 ADDRESS_2 ADDRESS_3`.
 
 use std::io::{BufRead, BufReader};
-use std::{env, net::UdpSocket, process::Command, time::Duration};
+use std::{collections::BTreeSet, env, net::UdpSocket, process::Command, time::Duration};
 
-use aqueduct::raft::{NodeConfig, RaftNode, RequestError, StateMachine};
+use aqueduct::raft::{NodeConfig, RaftNode, StateMachine};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -30,18 +30,15 @@ impl StateMachine for Counter {
     }
 }
 
-/// Runs one node, which counts while it leads.
+/// Runs one node, which counts whether or not it leads.
 #[tokio::main]
 async fn node(id: u64, directory: &str, addresses: &[String]) -> Result<()> {
     let config = NodeConfig::new(id, (1..).zip(addresses), directory);
     let node = RaftNode::<Counter>::start(config).await?;
     loop {
-        match node.write(&1).await {
-            Ok(count) => println!("{id} counted to {count}"),
-            Err(RequestError::NotLeader(_) | RequestError::Unavailable(_)) => {}
-            Err(error) if error.maybe_applied() => eprintln!("{error}"),
-            Err(error) => return Err(error.into()),
-        }
+        let count = node.submit(&1).await?;
+        let leader = node.status()?.leader.map_or(0, |it| it.id);
+        println!("{id} counted to {count} with leader {leader}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -60,20 +57,19 @@ fn main() -> Result<()> {
         nodes.push(node.stdout(input.try_clone()?).spawn()?);
     }
     drop(input);
-    let (mut lines, mut counts) = (BufReader::new(output).lines(), Vec::<u64>::new());
-    while counts.len() < 10 {
+    let (mut lines, mut counts) = (BufReader::new(output).lines(), BTreeSet::new());
+    while counts.len() < 15 {
         let line = lines.next().ok_or("all nodes have exited")??;
         println!("node {line}");
-        let (id, count) = line.split_once(" counted to ").ok_or("unexpected output")?;
-        counts.push(count.parse()?);
-        if counts.len() == 5 {
-            println!("killing node {id}");
-            nodes[id.parse::<usize>()? - 1].kill()?;
+        let numbers = Vec::from_iter(line.split(' ').filter_map(|it| it.parse::<usize>().ok()));
+        assert!(counts.insert(numbers[1]), "a write was lost");
+        if counts.len() == 6 && numbers[2] > 0 {
+            println!("killing node {}", numbers[2]);
+            nodes[numbers[2] - 1].kill()?;
         }
     }
     for node in &mut nodes {
         node.kill().and_then(|()| node.wait())?;
     }
-    assert!(counts.is_sorted_by(|a, b| a < b), "a write was lost");
     Ok(())
 }

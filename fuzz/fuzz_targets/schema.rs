@@ -10,7 +10,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         return;
     };
     static OURS: std::sync::LazyLock<Schema> =
-        std::sync::LazyLock::new(Schema::of::<Store, <Store as StateMachine>::Command>);
+        std::sync::LazyLock::new(Schema::of::<Store, <Store as StateMachine>::Command, ()>);
     let (state, commands) = (Some(0), 0);
     for ours in [&*OURS, &theirs] {
         let _ = ours.check_member(&theirs);

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_kv::KvClient;
-use aqueduct_raft::internal::Schema;
+use aqueduct_raft::internal::{ClientSession, Schema};
 use aqueduct_rpc::internal::{CallWindow, TaskClock, size_class};
-use aqueduct_rpc::msg::{Codec, IdemKey, Postcard, RpcError, Sequencer, code};
+use aqueduct_rpc::msg::{Codec, Postcard, RpcError, code};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -88,7 +88,7 @@ struct Shared {
     peers: Arc<Peers>,
     timeout: Duration,
     clock: TaskClock,
-    session: tokio::sync::Mutex<Option<Arc<Session>>>,
+    session: ClientSession,
     reads: CallWindow,
     writes: [CallWindow; 3],
     all_writes: Semaphore,
@@ -96,15 +96,6 @@ struct Shared {
     read_latency: Mutex<Duration>,
     rotation: AtomicUsize,
     _follower: JoinSet<()>,
-}
-
-#[derive(Debug)]
-struct Session(Mutex<Sequencer>);
-
-/// A command's sequence number. Dropping the ticket lets the chain forget the response.
-struct Ticket {
-    session: Arc<Session>,
-    key: IdemKey,
 }
 
 /// What the attempts of one call have found.
@@ -133,7 +124,7 @@ impl<S: StateMachine> ChainClient<S> {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn connect(control: Vec<String>, config: ClientConfig) -> Result<Self, ChainError> {
-        let schema = Schema::of::<(), S::Command>();
+        let schema = Schema::of::<(), S::Command, S::Response>();
         let shared = Shared::connect(control, config, S::NAME, schema).await?;
         Ok(ChainClient {
             shared: Arc::new(shared),
@@ -238,7 +229,7 @@ impl Shared {
             peers,
             timeout: config.timeout,
             clock: TaskClock::start(),
-            session: tokio::sync::Mutex::default(),
+            session: ClientSession::default(),
             reads: CallWindow::new(CALLS_MAX.into(), config.timeout),
             writes: WRITES_MAX.map(|it| CallWindow::new(it.into(), config.timeout)),
             all_writes: Semaphore::new(CALLS_MAX.into()),
@@ -256,9 +247,8 @@ impl Shared {
             // The semaphore is never closed.
             let _permit = self.all_writes.acquire().await;
             loop {
-                let session = self.session(&mut opening).await?;
-                let key = session.sequencer().next_key();
-                let ticket = Ticket { session, key };
+                let ticket = self.session.ticket(self.open_session(&mut opening)).await?;
+                let key = ticket.key;
                 let write = Write::Command {
                     session: key.client,
                     seq: key.seq,
@@ -268,8 +258,7 @@ impl Shared {
                 if let Outcome::Applied(response) = self.write(&write, &mut attempts).await? {
                     return Ok(response);
                 }
-                let mut current = self.session.lock().await;
-                current.take_if(|current| Arc::ptr_eq(current, &ticket.session));
+                self.session.on_expired(ticket).await;
                 if attempts.maybe_applied {
                     return Err(ChainError::Unknown("the session has expired".into()));
                 }
@@ -295,19 +284,14 @@ impl Shared {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn session(&self, attempts: &mut Attempts) -> Result<Arc<Session>, ChainError> {
-        let mut current = self.session.lock().await;
-        if let Some(session) = &*current {
-            return Ok(session.clone());
-        }
+    async fn open_session(&self, attempts: &mut Attempts) -> Result<u128, ChainError> {
         // The write's index makes the session ID unique. The nonce keeps it unique if the chain is
         // recovered from old data and reuses indexes.
         let open = Write::Open(History::open_session(getrandom::u64().unwrap_or(0)));
-        let Outcome::Opened(id) = self.write(&open, attempts).await? else {
-            return Err(ChainError::Incompatible("no session was opened".into()));
-        };
-        let session = Session(Mutex::new(Sequencer::new(id)));
-        Ok(current.insert(Arc::new(session)).clone())
+        match self.write(&open, attempts).await? {
+            Outcome::Opened(id) => Ok(id),
+            _ => Err(ChainError::Incompatible("no session was opened".into())),
+        }
     }
 
     async fn write(&self, write: &Write, attempts: &mut Attempts) -> Result<Outcome, ChainError> {
@@ -396,18 +380,6 @@ async fn follow(
             }
             Err(_) => sleep(PAUSE_MAX).await,
         }
-    }
-}
-
-impl Session {
-    fn sequencer(&self) -> MutexGuard<'_, Sequencer> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Ticket {
-    fn drop(&mut self) {
-        self.session.sequencer().on_response(&self.key);
     }
 }
 

@@ -20,7 +20,6 @@ mod membership;
 mod node;
 mod peers;
 mod replica;
-mod sessions;
 mod snapshot;
 mod storage;
 mod store;

@@ -1,13 +1,13 @@
 //! The application's state machine, and the replicated state around it.
 
 pub use aqueduct_raft::StateMachine;
+use aqueduct_raft::internal::{Lookup, Sessions};
 use aqueduct_rpc::internal::decode_accepted;
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::history::{History, Offer};
-use crate::sessions::{Lookup, Sessions};
 
 /// The largest encoded command, query, response or answer.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4 << 20;

@@ -90,7 +90,7 @@ impl<S: StateMachine> ChainNode<S> {
     pub async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<Self, NodeError> {
         let (name, address) = config.check(&endpoint)?;
         let identity = name.identity(config.id);
-        let schema = Schema::of::<S, S::Command>();
+        let schema = Schema::of::<S, S::Command, S::Response>();
         let encoded = schema.encode().map_err(NodeError::Config)?;
         let opening = Storage::open::<S>(&config.directory, identity, &schema);
         let (mut storage, contents) = opening.await?;

@@ -13,7 +13,8 @@ use std::io::{self, Cursor, Write as _};
 use std::path::{Path, PathBuf};
 
 use aqueduct_raft::internal::{
-    DiskFailure, InUse, Schema, create_directory, make_private, retry_while_busy, trust_entries,
+    DiskFailure, InUse, Schema, Sessions, create_directory, make_private, retry_while_busy,
+    trust_entries,
 };
 use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
 use aqueduct_rpc::msg::{Codec, Postcard};
@@ -28,7 +29,6 @@ use crate::error::{FormatError, NodeError};
 use crate::machine::{State, StateMachine, Write};
 use crate::membership::Stamp;
 use crate::replica::Mark;
-use crate::sessions::Sessions;
 use crate::snapshot::{Encoded, Snapshot, fingerprint, unreadable};
 
 /// A batch of writes that follow the index `after`. It replaces any writes after that index in

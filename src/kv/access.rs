@@ -1,7 +1,6 @@
 //! Maps peer keys to roles, and roles to the RPC methods that they may call on a secure endpoint.
 
 use aqueduct_proto::crypto::PeerKey;
-use aqueduct_rpc::msg::{Codec, Postcard};
 
 use super::protocol::{
     BACKUP, LEADER, MEMBERS, READ, READ_INDEX, RENEW, REPORT, STATUS, WATCH, WRITE,
@@ -47,12 +46,6 @@ impl Access {
         }
     }
 
-    /// Returns whether a peer with this key may act as the node that its HELLO frame names.
-    pub(super) fn is_key_of(&self, name: &[u8], key: Option<PeerKey>) -> bool {
-        let claim = Postcard.decode(name).ok().zip(key);
-        self.is_empty() || claim.is_some_and(|claim| self.nodes.contains(&claim))
-    }
-
     /// Returns true if no key is listed. On a running node, this means a plaintext endpoint.
     pub(super) fn is_empty(&self) -> bool {
         self.nodes.is_empty() && self.admins.is_empty() && self.readers.is_empty()
@@ -80,24 +73,5 @@ impl Role {
             MEMBERS | BACKUP => Some(Role::Admin),
             _ => None,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn peer_claiming_a_node_id_needs_that_nodes_key() {
-        let [one, two] = [b"one", b"two"].map(|it| PeerKey::from_der(it));
-        let access = Access {
-            nodes: vec![(1, one.clone()), (2, two.clone())],
-            ..Access::default()
-        };
-        assert!(access.is_key_of(&[1], Some(one.clone())));
-        assert!(!access.is_key_of(&[1], Some(two)));
-        assert!(!access.is_key_of(&[1], None));
-        assert!(!access.is_key_of(&[], Some(one)));
-        assert!(Access::default().is_key_of(&[1], None));
     }
 }

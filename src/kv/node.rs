@@ -228,7 +228,6 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     };
     let (store, log) = retry_while_busy(|| async { directory::open(&config) }, is_busy).await?;
     let listener = endpoint.listen()?;
-    let transport = endpoint.config().clone();
     let net = RaftNet::builder(endpoint, me)
         .node_keys(config.access.nodes.clone())
         .log(&log)
@@ -255,7 +254,6 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     let service = local.net.service(local.raft.clone());
     let shared = Arc::new(NodeShared {
         access: config.access,
-        transport,
         store,
         proposer: Proposer::start(local.raft.clone()),
         local,

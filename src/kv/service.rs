@@ -3,13 +3,12 @@
 mod backups;
 mod reads;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_raft::RaftService;
 use aqueduct_raft::internal::Unserved;
-use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcClient, Service};
+use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, Service};
 use aqueduct_rpc::msg::{Codec, Postcard, Status, code};
 use bytes::Bytes;
 use serde::Serialize;
@@ -53,9 +52,6 @@ const READERS_MAX: usize = 512;
 pub(super) struct KvService {
     node: Arc<NodeShared>,
     raft: RaftService<KvTypes>,
-    /// Cached connections to current and former leaders, by address.
-    leaders: Mutex<BTreeMap<String, RpcClient>>,
-    names: aqueduct_rpc::internal::Names,
     /// A single permit that serializes backups, to bound their disk use.
     backups: Arc<Semaphore>,
     clients: Semaphore,
@@ -105,8 +101,6 @@ impl KvService {
         KvService {
             node,
             raft,
-            leaders: Mutex::default(),
-            names: Default::default(),
             backups: Arc::new(Semaphore::new(1)),
             clients: Semaphore::new(CLIENTS_MAX),
             watches: Semaphore::new(WATCHES_MAX),

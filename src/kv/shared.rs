@@ -13,8 +13,6 @@ use super::protocol::{NodeReport, NodeStatus, PeerProblem};
 /// The state that a node's tasks and RPC handlers share.
 pub(super) struct NodeShared {
     pub(super) access: Access,
-    /// The transport settings for connections to the leader.
-    pub(super) transport: aqueduct_proto::Config,
     pub(super) store: KvStore,
     pub(super) proposer: Proposer,
     pub(super) local: LocalNode<KvTypes>,

@@ -14,9 +14,11 @@ pub use crate::local::{
     BasicTypes, Closing, Failure, Leadership, LocalConfig, LocalNode, LocalStore, Members,
     StartError, Term, Unserved,
 };
-pub use crate::node::{recode_snapshot, start_on};
+pub use crate::net::{Errand, Link};
+pub use crate::node::{apply_proposals, recode_snapshot, start_on};
 pub use crate::private::{make_private, private_file};
 pub use crate::schema::{InUse, Schema};
+pub use crate::sessions::{ClientSession, Lookup, Sessions, Ticket};
 pub use crate::snapshots::{CURRENT, SnapshotDir, TempFile, Transfer, is_intact};
 pub use crate::wire::{APPEND, PRE_VOTE, SNAPSHOT, VOTE, is_client_compatible, wire_version};
 

@@ -1,5 +1,6 @@
 //! [`LocalNode`]: what a service on Raft needs besides its state machine.
 
+mod forward;
 mod members;
 mod partition;
 mod purge;

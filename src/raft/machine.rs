@@ -1,7 +1,16 @@
 //! [`StateMachine`], the application's replicated type.
 
+mod encoded;
+mod upgrade;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+pub(crate) use self::encoded::{Machine, Response, Versions};
+pub use self::upgrade::{Previous, Upgrade};
+
+/// The largest encoded command.
+pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
 
 /// A deterministic state machine, of which every Raft node or chain replica runs a copy.
 ///
@@ -58,5 +67,13 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned + Send + 
     fn affects(command: &Self::Command, query: &Self::Query) -> bool {
         let _ = (command, query);
         true
+    }
+
+    /// Returns the [`Upgrade`] from the version before this one, if there was one. All versions must
+    /// have the same `NAME`.
+    ///
+    /// A chain does not call it.
+    fn previous() -> Option<Previous<Self>> {
+        None
     }
 }

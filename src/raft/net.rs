@@ -2,7 +2,7 @@
 //!
 //! Each peer has up to three connections, which share the endpoint's UDP socket and open on demand:
 //! control (votes and heartbeats), log and snapshot. A heartbeat therefore never waits behind bulk
-//! data. The peer's name is resolved for each connection attempt. HELLO carries each side's
+//! data. Forwarded requests have two more. The peer's name is resolved for each connection attempt. HELLO carries each side's
 //! cluster, node ID and message version, and a mismatch is refused before any request is sent.
 
 mod budget;
@@ -15,6 +15,7 @@ mod health;
 mod initialize;
 mod late_votes;
 mod leadership_transfer;
+mod link;
 mod peer;
 mod protection;
 mod quorum;
@@ -37,6 +38,7 @@ pub use self::client::RaftPeer;
 use self::connection::Target;
 pub use self::health::{ClassHealth, PeerHealth};
 use self::late_votes::VoteTally;
+pub use self::link::{Errand, Link};
 use self::peer::Peer;
 use self::quorum::Quorum;
 use self::shared_settings::service;
@@ -395,12 +397,20 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     where
         C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
     {
-        let config = ServerConfig {
+        RaftServer::start(
+            listener,
+            self.hello(),
+            self.server_config(),
+            self.service(raft),
+        )
+    }
+
+    pub(crate) fn server_config(&self) -> ServerConfig {
+        ServerConfig {
             request_max: self.shared.settings.request_bytes_max,
             body_timeout: self.shared.settings.snapshot_idle,
             ..ServerConfig::default()
-        };
-        RaftServer::start(listener, self.hello(), config, self.service(raft))
+        }
     }
 
     /// Returns false on a leader that has lost its quorum, which should reject reads and writes at

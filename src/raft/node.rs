@@ -2,11 +2,15 @@
 
 mod config;
 mod directory;
+mod entry;
 mod error;
 mod format;
+mod leading;
 mod program;
+mod protocol;
 mod running;
 mod runtime;
+mod service;
 mod state;
 mod store;
 
@@ -16,23 +20,24 @@ use std::marker::PhantomData;
 use std::net::UdpSocket;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 
 pub use self::config::NodeConfig;
 pub use self::error::{NodeError, RequestError};
 pub use self::format::recode_snapshot;
+pub use self::protocol::apply_proposals;
 pub use self::running::NodeStatus;
-use self::running::Running;
+use self::running::{Forms, Running, Written};
 use self::runtime::NodeRuntime;
-use self::state::{MachineType, State};
+use self::state::State;
 use crate::local::{Leader, Members};
 use crate::log::{LogConfig, RedbLog};
-use crate::machine::StateMachine;
+use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions};
 
 /// A member of a Raft cluster, with its copy of the state `S` in memory.
 ///
 /// It keeps the log and snapshots in its directory. Clones share the node, and dropping the last one
-/// stops it. Every request ends within [`NodeConfig::timeout`], and none is retried or forwarded.
+/// stops it. Every request ends within [`NodeConfig::timeout`].
 ///
 /// The node has its own threads. Only [`StateMachine::query`] runs on its caller's thread.
 ///
@@ -56,8 +61,7 @@ use crate::machine::StateMachine;
 /// let directory = tempfile::tempdir()?;
 /// let config = NodeConfig::new(1, [(1, "127.0.0.1:0")], directory.path());
 /// let node = RaftNode::<Counter>::start(config).await?;
-/// node.leader_changed(None).await?;
-/// assert_eq!(node.write(&5).await?, 5);
+/// assert_eq!(node.submit(&5).await?, 5);
 /// assert_eq!(node.read(&()).await?, 5);
 /// node.shutdown().await?;
 /// # Ok(())
@@ -80,13 +84,30 @@ impl<S: StateMachine> RaftNode<S> {
     /// Cancelling leaves nothing running once the directory has been read.
     pub async fn start(config: NodeConfig) -> Result<Self, NodeError> {
         let runtime = NodeRuntime::start(|| ()).map_err(NodeError::failed)?;
-        Running::start(runtime, config, MachineType::of::<S>(), None)
+        Running::start(runtime, config, Versions::of::<S>(), None)
             .await
             .map(RaftNode::new)
     }
 
-    /// Applies a command, and returns its response once a majority has stored it. Call it on the
-    /// leader.
+    /// Applies a command exactly once, and returns its response once a majority has stored it. Call it
+    /// on any member.
+    ///
+    /// It forwards the command to the leader, waits for an election, and repeats the command within a
+    /// session, whose responses are replicated.
+    ///
+    /// # Errors
+    /// As [`RaftNode::write`], but never [`RequestError::NotLeader`]. [`RequestError::Unknown`] is
+    /// left for a call whose time or session has ended, or whose node has stopped. A response over
+    /// 4 MiB is [`RequestError::UnreadableResponse`].
+    ///
+    /// # Cancel safety
+    /// A cancelled command is applied once or not at all.
+    pub async fn submit(&self, command: &S::Command) -> Result<S::Response, RequestError> {
+        let running = self.running()?;
+        Self::response(running.submit(Self::forms(&running, command)?).await?)
+    }
+
+    /// Like [`RaftNode::submit`], but makes one attempt and needs no session. Call it on the leader.
     ///
     /// # Errors
     /// [`RequestError::maybe_applied`] tells whether the command may take effect nonetheless. One that
@@ -95,33 +116,40 @@ impl<S: StateMachine> RaftNode<S> {
     /// # Cancel safety
     /// A cancelled command is applied once or not at all.
     pub async fn write(&self, command: &S::Command) -> Result<S::Response, RequestError> {
-        let command = Postcard.encode_checked(command);
-        let command = command.map_err(|error| RequestError::Invalid(error.to_string()))?;
-        let response = self.running()?.write(command).await?;
-        let response = Postcard.decode(&response);
-        response.map_err(|error| RequestError::UnreadableResponse(error.to_string()))
+        let running = self.running()?;
+        Self::response(running.write(Self::forms(&running, command)?).await?)
     }
 
-    /// Reads a state that includes every write that completed before the call. Call it on the leader.
+    /// Reads a state that includes every write that completed before the call. Call it on any member.
     ///
     /// # Errors
-    /// [`RequestError::NotLeader`], [`RequestError::Unavailable`] or [`RequestError::Stopped`].
+    /// [`RequestError::Unavailable`], [`RequestError::NotUpgraded`] or [`RequestError::Stopped`], or
+    /// [`RequestError::NotLeader`] while the leader runs a release that serves no follower's read.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn read(&self, query: &S::Query) -> Result<S::Answer, RequestError> {
-        Ok(Self::machine(&*self.running()?.current_state().await?).query(query))
+        let running = self.running()?;
+        let newest = running.versions().1;
+        let answer = Self::answer(&*running.current_state(0).await?, newest, query);
+        if let Ok(answer) = answer {
+            return Ok(answer);
+        }
+        // The leader waits for the upgrade, or says which member prevents it.
+        Self::answer(&*running.current_state(newest).await?, newest, query)
     }
 
     /// Reads this node's state, which may be stale. It needs no leader.
     ///
     /// # Errors
-    /// [`RequestError::Unavailable`] if the node is no member, or [`RequestError::Stopped`].
+    /// [`RequestError::Unavailable`] if the node is no member, [`RequestError::NotUpgraded`] or
+    /// [`RequestError::Stopped`].
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn read_local(&self, query: &S::Query) -> Result<S::Answer, RequestError> {
-        Ok(Self::machine(&*self.running()?.local_state().await?).query(query))
+        let running = self.running()?;
+        Self::answer(&*running.local_state().await?, running.versions().1, query)
     }
 
     /// Returns this node's view of the cluster.
@@ -250,11 +278,37 @@ impl<S: StateMachine> RaftNode<S> {
         self.running()?.change_members(change).await
     }
 
-    fn machine(state: &State) -> &S {
-        let machine: &dyn Any = &*state.machine;
-        machine
-            .downcast_ref()
-            .expect("the node was started with `S`")
+    fn forms(running: &Running, command: &S::Command) -> Result<Forms, RequestError> {
+        let (current, version) = running.versions();
+        let previous = (current < version).then(S::previous).flatten();
+        let previous = previous.and_then(|it| it.0.command(command)).transpose();
+        let newest = Postcard.encode_within(command, COMMAND_BYTES_MAX);
+        Ok(Forms {
+            version,
+            newest: newest.map_err(RequestError::invalid)?,
+            previous: previous.map_err(RequestError::invalid)?,
+        })
+    }
+
+    fn response(written: Written) -> Result<S::Response, RequestError> {
+        let response = match written {
+            Written::Newest(response) => Postcard.decode(&response),
+            Written::Previous(response) => match S::previous() {
+                Some(previous) => previous.0.response(&response),
+                None => Err(CodecError::new("it is of another version")),
+            },
+        };
+        response.map_err(|error| RequestError::UnreadableResponse(error.to_string()))
+    }
+
+    fn answer(state: &State, newest: usize, query: &S::Query) -> Result<S::Answer, RequestError> {
+        let (machine, version): (&dyn Any, _) = (&*state.machine, state.stage.version());
+        let answer = match version == newest {
+            true => machine.downcast_ref().map(|it: &S| it.query(query)),
+            false => S::previous().and_then(|it| it.0.query(machine, query)),
+        };
+        let why = || format!("version {version} of the state machine cannot answer this query");
+        answer.ok_or_else(|| RequestError::NotUpgraded(why()))
     }
 }
 
@@ -282,7 +336,7 @@ pub async fn start_on<S: StateMachine>(
     );
     let parts = Some((socket, log.map_err(NodeError::failed)?));
     let runtime = NodeRuntime::start(on_thread_start).map_err(NodeError::failed)?;
-    Running::start(runtime, config, MachineType::of::<S>(), parts)
+    Running::start(runtime, config, Versions::of::<S>(), parts)
         .await
         .map(RaftNode::new)
 }

@@ -31,6 +31,8 @@ pub struct Schema(Vec<Types>);
 struct Types {
     state: Shape,
     command: Shape,
+    /// Only members and clients compare it, because a stored response is never read by a later build.
+    response: Shape,
 }
 
 /// The versions of which a node has data. All other types are free to change.
@@ -43,10 +45,18 @@ pub struct InUse {
 }
 
 impl Schema {
-    /// Traces the types of one version.
-    pub fn of<State: DeserializeOwned, Command: DeserializeOwned>() -> Self {
-        let (state, command) = (trace::<State>(), trace::<Command>());
-        Schema(vec![Types { state, command }])
+    /// Traces the state, the command and the response of one version.
+    pub fn of<S: DeserializeOwned, C: DeserializeOwned, R: DeserializeOwned>() -> Self {
+        Schema(vec![Types {
+            state: trace::<S>(),
+            command: trace::<C>(),
+            response: trace::<R>(),
+        }])
+    }
+
+    /// Returns the number of the newest version.
+    pub fn newest(&self) -> usize {
+        self.0.len().saturating_sub(1)
     }
 
     /// Encodes the schema.
@@ -69,7 +79,11 @@ impl Schema {
             [FORMAT, ..] | [] => None,
             [other, ..] => return Err(format!("this release cannot read types of format {other}")),
         };
-        let is_valid = |it: &Types| it.state.is_valid() && it.command.is_valid();
+        let is_valid = |it: &Types| {
+            [&it.state, &it.command, &it.response]
+                .into_iter()
+                .all(Shape::is_valid)
+        };
         let schema = schema.filter(|it: &Schema| !it.0.is_empty() && it.0.iter().all(is_valid));
         schema.ok_or_else(|| "the description of the types is malformed".into())
     }
@@ -94,7 +108,7 @@ impl Schema {
         merged.encode()
     }
 
-    /// Checks that this program and a member read each other's states and commands as they are meant.
+    /// Checks that this program and a member read each other's data as they are meant.
     ///
     /// # Errors
     /// The type that would be misread, and the difference.
@@ -110,7 +124,17 @@ impl Schema {
     /// As [`Schema::check_member`].
     pub fn check_commands(&self, theirs: &Schema) -> Result<(), String> {
         let mut versions = self.0.iter().zip(&theirs.0);
-        versions.try_for_each(|(ours, theirs)| check(&ours.command, &theirs.command))
+        versions.try_for_each(|(ours, theirs)| {
+            check(&ours.command, &theirs.command)?;
+            check(&ours.response, &theirs.response)
+        })
+    }
+}
+
+/// Joins the schemas of consecutive versions.
+impl FromIterator<Schema> for Schema {
+    fn from_iter<I: IntoIterator<Item = Schema>>(versions: I) -> Self {
+        Schema(versions.into_iter().flat_map(|it| it.0).collect())
     }
 }
 

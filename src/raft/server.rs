@@ -114,6 +114,16 @@ impl<C: RaftTypeConfig> RaftService<C> {
         groups.remove(&group);
     }
 
+    /// Refuses a caller that is no node, or lacks the key of the node that it names.
+    pub(crate) fn check_key(&self, cx: &CallCx) -> Result<(), Status> {
+        if cx.peer.node.is_empty() {
+            let text = "Raft methods require a node name in HELLO";
+            return Err(Status::refused(code::UNKNOWN_METHOD, text));
+        }
+        let checked = self.settings.keys.check(&cx.peer.node, cx.peer_key.clone());
+        checked.map_err(|why| Status::refused(code::UNKNOWN_METHOD, why))
+    }
+
     /// Removes the header from a request, and returns the group that it names.
     fn group(&self, body: &mut Bytes) -> Result<Arc<Group<C>>, Fault> {
         let short = || {
@@ -321,12 +331,7 @@ where
     C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
 {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
-        if cx.peer.node.is_empty() {
-            let text = "Raft methods require a node name in HELLO";
-            return Err(Status::refused(code::UNKNOWN_METHOD, text));
-        }
-        let checked = self.settings.keys.check(&cx.peer.node, cx.peer_key.clone());
-        checked.map_err(|why| Status::refused(code::UNKNOWN_METHOD, why))?;
+        self.check_key(&cx)?;
         // Hold the permit until the response, because the body stays in memory that long. The
         // semaphore is never closed.
         let _permit = match cx.method {

@@ -24,6 +24,7 @@ mod store;
 mod stored;
 mod tcp;
 pub(crate) mod types;
+mod upgrades;
 
 use std::io::Cursor;
 

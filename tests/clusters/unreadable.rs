@@ -3,7 +3,7 @@
 use aqueduct_chain::StateMachine;
 use serde::{Deserialize, Serialize};
 
-/// A value that can be read back only if it is `Plain`.
+/// A value that can be read back unless it is `Json` or `Sparse`.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Value {
     #[default]
@@ -15,6 +15,7 @@ pub(crate) enum Value {
         rest: (u8, Vec<u8>),
     },
     Nested(Box<Value>),
+    Text(String),
 }
 
 /// Returns a value with this many levels.
@@ -37,6 +38,7 @@ pub(crate) enum Command {
     Panic,
     /// Gives the state this many levels.
     Deepen(usize),
+    RespondAtLength(usize),
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -61,6 +63,7 @@ impl StateMachine for Careless {
             Command::RespondUnreadably => return misread(),
             Command::BecomeUnreadable => self.value = Value::Json(1.into()),
             Command::Deepen(levels) => self.value = nested(levels),
+            Command::RespondAtLength(bytes) => return Value::Text("x".repeat(bytes)),
             Command::Panic => panic!("as commanded"),
         }
         Value::Plain

@@ -10,7 +10,7 @@ const STAMP: Stamp = Stamp { chain: 7, epoch: 3 };
 
 async fn open(directory: &Path) -> Result<(Storage, Contents<Store>), NodeError> {
     let me = ChainName::new(1, "c").unwrap().identity(1);
-    Storage::open(directory, me, &Schema::of::<(), ()>()).await
+    Storage::open(directory, me, &Schema::of::<(), (), ()>()).await
 }
 
 fn writes(nonces: impl IntoIterator<Item = u64>) -> Vec<Write> {

@@ -1,12 +1,9 @@
 //! Serves reads and watches, which any node can do, and fetches the read index from the leader.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
-use aqueduct_net::tokio::Stream;
-use aqueduct_raft::internal::{Leadership, Unserved};
-use aqueduct_rpc::msg::tokio::RpcClient;
-use aqueduct_rpc::msg::{CallOptions, ClientConfig, RpcError, Status};
+use aqueduct_raft::Leader;
+use aqueduct_raft::internal::{Errand, Leadership};
 use bytes::Bytes;
 
 use super::{KvService, decode};
@@ -15,11 +12,6 @@ use crate::protocol::{
     Consistency, Found, Outcome, Query, RANGE_BYTES_MAX, RANGE_RECORDS_MAX, READ_INDEX, Read,
     WATCH_MS_MAX, Watch,
 };
-
-/// The minimum timeout of a read-index request to the leader.
-const READ_INDEX_TIMEOUT_MIN: Duration = Duration::from_millis(500);
-/// The delay before a failed read-index request is retried.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl KvService {
     pub(super) async fn read(&self, read: Read, timeout: Duration) -> Outcome<Found> {
@@ -96,90 +88,27 @@ impl KvService {
     /// Returns the log index that must be applied before a read that starts now. Asks the leader,
     /// and waits for an election if there is none.
     async fn confirmed_index(&self) -> Outcome<u64> {
-        let mut changes = self.node.local.raft.server_metrics();
-        loop {
-            changes.mark_unchanged();
-            let confirmed = async {
-                match self.node.local.leader() {
-                    Leadership::Here => self.read_index().await,
-                    Leadership::At(leader) => self.request_read_index(&leader.address).await,
-                    Leadership::Unknown => std::future::pending().await,
-                }
+        let attempt = || async {
+            let confirmed = match self.node.local.leader() {
+                Leadership::Here => self.read_index().await,
+                Leadership::At(leader) => self.request_read_index(&leader).await?,
+                Leadership::Unknown => return None,
             };
-            tokio::select! {
-                confirmed = confirmed => match confirmed {
-                    Outcome::Done(_) | Outcome::Failed(_) => return confirmed,
-                    _ => tokio::time::sleep(RETRY_DELAY).await,
-                },
-                changed = changes.changed() => if changed.is_err() {
-                    return stopped();
-                }
-            }
-        }
+            matches!(confirmed, Outcome::Done(_) | Outcome::Failed(_)).then_some(confirmed)
+        };
+        let confirmed = self.node.local.until_served(attempt).await;
+        confirmed.unwrap_or_else(stopped)
     }
 
-    async fn request_read_index(&self, address: &str) -> Outcome<u64> {
-        let lease = Duration::from_millis(self.node.local.raft.config().election_timeout_max);
-        let timeout = lease.max(READ_INDEX_TIMEOUT_MIN) + self.node.local.net.timeout_extension();
-        let request = async {
-            let client = self.leader_client(address).await?;
-            if !self.node.local.net.admits(&client.peer()) {
-                // Another cluster's leader may have taken over the address.
-                return Err(RpcError::NotSent("the node there is not admitted".into()));
-            }
-            // The request takes two round trips (one to the leader, one from the leader to a
-            // majority), or three if it queues behind another read.
-            let srtt = client.health().evidence.and_then(|it| it.srtt);
-            let options = CallOptions {
-                timeout: Some(timeout + srtt.unwrap_or_default() * 4),
-                ..CallOptions::default()
-            };
-            client.call_with(READ_INDEX, Bytes::new(), &options).await
-        };
-        match request.await {
-            Ok(body) => decode(&body).unwrap_or_else(|status: Status| Outcome::Failed(status.text)),
-            Err(error) => {
-                tracing::debug!(%error, "the leader does not answer");
-                let mut leaders = self.leaders.lock().unwrap_or_else(PoisonError::into_inner);
-                leaders.remove(address);
-                Outcome::NotLeader(None)
-            }
-        }
-    }
-
-    async fn leader_client(&self, leader: &str) -> Result<RpcClient, RpcError> {
-        let known = {
-            let leaders = self.leaders.lock().unwrap_or_else(PoisonError::into_inner);
-            let open = leaders.get(leader).filter(|client| client.is_open());
-            open.cloned()
-        };
-        if let Some(known) = known {
-            return Ok(known);
-        }
-        let hello = self.node.local.net.hello();
-        let not_sent = |error: std::io::Error| RpcError::NotSent(error.to_string());
-        let addresses = self.names.resolve(leader).await.map_err(not_sent)?;
-        let stream = Stream::connect_with(&addresses[..], &self.node.transport).await;
-        let stream = stream.map_err(not_sent)?;
-        let client = RpcClient::over(stream, hello, ClientConfig::default()).await?;
-        let access = &self.node.access;
-        if !access.is_key_of(&client.peer().node, client.peer_key()) {
-            let why = "the key at the leader's address does not belong to that node ID";
-            return Err(RpcError::NotSent(why.into()));
-        }
-        let mut leaders = self.leaders.lock().unwrap_or_else(PoisonError::into_inner);
-        leaders.insert(leader.to_owned(), client.clone());
-        Ok(client)
+    async fn request_read_index(&self, leader: &Leader) -> Option<Outcome<u64>> {
+        let link = self.node.local.link(leader, Errand::Read).await.ok()?;
+        let body = link.call(READ_INDEX, Bytes::new()).await.ok()?;
+        Some(decode(&body).unwrap_or_else(|status| Outcome::Failed(status.text)))
     }
 
     pub(super) async fn read_index(&self) -> Outcome<u64> {
-        if let Some(refused) = self.refuse() {
-            return refused;
-        }
-        match self.node.local.reads.read_log_id().await {
-            Ok(read) => Outcome::Done(read.map_or(0, |read| read.index)),
-            Err(error) => Unserved::of_read(error).into(),
-        }
+        let index = self.node.local.read_index().await;
+        index.map_or_else(Outcome::from, Outcome::Done)
     }
 
     /// Waits for a leader whose address is not `except`, and returns its address. A client sets

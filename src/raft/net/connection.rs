@@ -1,4 +1,4 @@
-//! The connection to a peer for one class of calls (control, log or snapshot). It opens on demand,
+//! The connection to a peer for one class of calls. It opens on demand,
 //! and reopens after failures.
 //!
 //! A separate task connects. A caller waits only until its own deadline, but the handshake
@@ -15,7 +15,7 @@ use aqueduct_rpc::internal::Backoff;
 use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{ClientConfig, Health, Hello};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
 
@@ -31,6 +31,9 @@ const HANDSHAKES_MAX: usize = 8;
 /// A peer that has not responded for this long is also tried from a new port, and again after each
 /// such time. A middlebox may be dropping only the flow between the two nodes' own ports.
 const NEW_PORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most forwarded calls in flight on a connection, which allows 256 calls. Further ones wait.
+const LINK_CALLS_MAX: usize = 240;
 
 /// The peer's address, and the settings for connecting to it.
 #[derive(Clone, Debug)]
@@ -211,6 +214,8 @@ pub(super) struct Connection {
     clock: TaskClock,
     phase: watch::Sender<Phase>,
     state: Mutex<State>,
+    /// Has a permit for each call that a link may have in flight.
+    pub(super) room: Arc<Semaphore>,
 }
 
 impl Connection {
@@ -220,6 +225,7 @@ impl Connection {
         Connection {
             target,
             clock,
+            room: Arc::new(Semaphore::new(LINK_CALLS_MAX)),
             phase: watch::Sender::new(Phase::Closed { until, why }),
             state: Mutex::new(State {
                 tracker: FailureTracker::default(),

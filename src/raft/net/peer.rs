@@ -40,6 +40,10 @@ pub(super) enum Class {
     /// Appends with entries.
     Log,
     Snapshot,
+    /// Requests for the read index.
+    Reads,
+    /// Forwarded writes.
+    Writes,
 }
 
 /// The connections to one node.
@@ -47,7 +51,7 @@ pub(super) enum Class {
 pub(super) struct Peer {
     pub(super) addr: String,
     /// One connection for each kind of call, in the order of the [`Class`] variants.
-    connections: [Arc<Connection>; 3],
+    connections: [Arc<Connection>; 5],
     pub(super) budget: Mutex<Budget>,
     pub(super) commits: Mutex<CommitNotifier>,
     faults: AtomicU64,
@@ -67,7 +71,7 @@ impl Peer {
         };
         Peer {
             addr,
-            connections: [connection(0), connection(1), connection(2)],
+            connections: [0, 1, 2, 3, 4].map(connection),
             budget: Mutex::new(Budget::new(append_max)),
             commits: Mutex::default(),
             faults: AtomicU64::new(0),
@@ -84,7 +88,8 @@ impl Peer {
 
     pub(super) fn health(&self) -> PeerHealth {
         let mut incarnation = None;
-        let [control, log, snapshot] = self.connections.each_ref().map(|connection| {
+        let [control, log, snapshot] = [Class::Control, Class::Log, Class::Snapshot].map(|class| {
+            let connection = self.connection(class);
             let open = connection.health();
             let evidence = open
                 .as_ref()
@@ -144,11 +149,7 @@ impl Peer {
     }
 
     pub(super) fn connection(&self, class: Class) -> &Arc<Connection> {
-        match class {
-            Class::Control => &self.connections[0],
-            Class::Log => &self.connections[1],
-            Class::Snapshot => &self.connections[2],
-        }
+        &self.connections[class as usize]
     }
 
     /// Makes a call. `timeout` covers both connecting and the response.
@@ -193,27 +194,37 @@ impl Peer {
             ..CallOptions::default()
         };
         let called = self.clock.now();
-        let mut call = std::pin::pin!(client.call_with(method, body, &options));
-        let mut is_late = false;
-        let result = loop {
-            let limit = self.silence_limit(Class::Control, silence);
-            let wait_start = self.clock.now();
-            if is_late {
-                client.send_ping();
-            }
-            match tokio::time::timeout(limit, &mut call).await {
-                Ok(result) => break result,
-                Err(_) if was_heard(&client, self.clock.now() - wait_start) => {}
-                Err(_) => return Err((Failure::TimedOut { heard: false }, Some(number))),
-            }
-            is_late = true;
-        };
+        let call = client.call_with(method, body, &options);
+        let result = self
+            .while_alive(Class::Control, &client, silence, call)
+            .await;
+        let result = result.ok_or((Failure::TimedOut { heard: false }, Some(number)))?;
         let body = result.map_err(|error| (Failure::of(error, true), Some(number)))?;
         // Both values can overestimate the RTT, so take the smaller. The call's duration includes
         // waits for the disk, and the smoothed RTT lags when a path gets shorter.
         let rtt = self.srtt(Class::Control).min(self.clock.now() - called);
         self.latency.record(Source::Path(self.addr.clone()), rtt);
         self.decode(Class::Control, number, body)
+    }
+
+    /// Awaits a call. Returns `None` once no packet has arrived for `silence`, although the peer was
+    /// pinged.
+    pub(super) async fn while_alive<T>(
+        &self,
+        class: Class,
+        client: &RpcClient,
+        silence: Duration,
+        call: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut call = std::pin::pin!(call);
+        loop {
+            let (limit, wait_start) = (self.silence_limit(class, silence), self.clock.now());
+            match tokio::time::timeout(limit, &mut call).await {
+                Ok(result) => return Some(result),
+                Err(_) if was_heard(client, self.clock.now() - wait_start) => client.send_ping(),
+                Err(_) => return None,
+            }
+        }
     }
 
     /// Decodes a response, and updates the failure counters.

@@ -5,57 +5,110 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::storage::RaftLogStorage;
+use openraft::{LogIdOptionExt, RaftLogReader};
 
 use super::config::NodeConfig;
+use super::entry::{Operation, Payload};
 use super::error::NodeError;
 use super::format::Format;
-use super::state::MachineType;
-use super::store::{STATE, Store, Types};
+use super::state::State;
+use super::store::{STATE, Store, Types, read};
 use crate::durable::{create_directory, retry_while_busy, sync_name};
 use crate::identity::PeerIdentity;
 use crate::local::StartError;
 use crate::log::{OpenError, RedbLog};
+use crate::machine::Versions;
 use crate::private::make_private;
 use crate::schema::{InUse, Schema};
-use crate::snapshots::CURRENT;
+use crate::snapshots::{CURRENT, SnapshotDir};
 
 const LOG: &str = "log.redb";
 const RECEIPT: &str = "log.redb.receipt";
 
-/// Opens the store, and returns it with the schema to record once the log has been replayed. Tests
-/// supply a `log` that is not in the directory.
+/// An open directory.
+pub(super) struct Opened {
+    pub(super) store: Arc<Store>,
+    /// The schema to record once the log has been replayed.
+    pub(super) schema: Bytes,
+}
+
+/// Opens the store, unless this program would misread it. Tests supply a `log` that is not in the
+/// directory.
 pub(super) async fn open(
     config: &NodeConfig,
-    machine: MachineType,
+    versions: Versions,
     schema: &Schema,
     log: Option<RedbLog<Types>>,
-) -> Result<(Arc<Store>, Bytes), NodeError> {
-    let (me, owned) = (config.identity(machine.name)?, config.clone());
+) -> Result<Opened, NodeError> {
+    let me = config.identity(versions.name)?;
     let unusable = |why| NodeError::directory(&config.directory, why);
     let mut log = match log {
         Some(log) => log,
         None => open_log(&config.directory, &me).await.map_err(unusable)?,
     };
-    let has_snapshot = config.directory.join(STATE).join(CURRENT).exists();
-    let (state, commands) = (has_snapshot.then_some(0), 0);
-    let adopted = schema.adopt(log.schema().as_deref(), InUse { state, commands });
-    let adopted = adopted.map_err(unusable)?;
-    let opening = tokio::task::spawn_blocking(move || {
-        // Commands are checked before they are proposed.
-        log.checks_entries = false;
-        let (state, cluster) = (owned.directory.join(STATE), me.cluster);
-        // The last run may have ended before the snapshot's name was durable.
-        let synced = create_directory(&state).and_then(|()| sync_name(&state.join(CURRENT)));
-        let store = synced.and_then(|()| Store::open(&owned, Format { cluster, machine }, log));
-        store.map_err(|error| format!("`{STATE}/{CURRENT}`: {error}"))
-    });
-    let store = opening
+    // Commands are checked before they are proposed.
+    log.checks_entries = false;
+    let logged = newest_logged_version(&mut log).await.map_err(unusable)?;
+    let (cluster, owned, schema) = (me.cluster, config.clone(), schema.clone());
+    let format = Format { cluster, versions };
+    let loading = tokio::task::spawn_blocking(move || load(&owned, format, &schema, log, logged));
+    let opened = loading
         .await
         .map_err(NodeError::failed)?
         .map_err(unusable)?;
     let is_own = |name: &str| [LOG, RECEIPT, STATE, CURRENT].contains(&name);
     make_private(&config.directory, is_own);
-    Ok((Arc::new(store), adopted))
+    Ok(opened)
+}
+
+/// Returns the newest version of the state machine to which an entry of the log upgrades, or 0.
+async fn newest_logged_version(log: &mut RedbLog<Types>) -> Result<usize, String> {
+    let state = log.get_log_state().await.map_err(|it| it.to_string())?;
+    let (mut next, end) = (
+        state.last_purged_log_id.next_index(),
+        state.last_log_id.next_index(),
+    );
+    let mut newest = 0;
+    while next < end {
+        let entries = log.limited_get_log_entries(next, end).await;
+        let entries = entries.map_err(|it| it.to_string())?;
+        next += entries.len().max(1) as u64;
+        for entry in entries {
+            if let Payload::V1(Operation::Upgrade(version)) = entry.payload {
+                newest = newest.max(version);
+            }
+        }
+    }
+    Ok(newest)
+}
+
+/// Compares the types, and then decodes the current snapshot, if there is one. This blocks.
+fn load(
+    config: &NodeConfig,
+    format: Format,
+    schema: &Schema,
+    log: RedbLog<Types>,
+    logged: usize,
+) -> Result<Opened, String> {
+    let in_snapshot = |error: io::Error| format!("`{STATE}/{CURRENT}`: {error}");
+    let directory = config.directory.join(STATE);
+    let files = SnapshotDir::open(&directory, log.disk_failure()).map_err(in_snapshot)?;
+    // The last run may have ended before the snapshot's name was durable.
+    let file = sync_name(&directory.join(CURRENT)).and_then(|()| files.current());
+    let bytes = file.and_then(|it| it.map(|it| read(&it, u64::MAX)).transpose());
+    let bytes = bytes.map_err(in_snapshot)?;
+    let head = bytes.as_deref().map(|it| format.verify(it)).transpose();
+    let head = head.map_err(in_snapshot)?;
+
+    let state = head.as_ref().map(|it| it.stage.version());
+    let commands = logged.max(state.unwrap_or(0));
+    format.versions.get(commands)?;
+    let schema = schema.adopt(log.schema().as_deref(), InUse { state, commands })?;
+    let state = head.map_or_else(|| Ok(State::new(&format.versions)), |it| format.decode(it));
+    let state = (state.map_err(in_snapshot)?, bytes.map_or(0, |it| it.len()));
+    let store = Arc::new(Store::new(config, format, (log, files), state));
+    Ok(Opened { store, schema })
 }
 
 /// Converts the error of a node that was started from `directory`.

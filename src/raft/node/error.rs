@@ -29,12 +29,24 @@ pub enum RequestError {
     /// The node has failed or was shut down. The request was not applied.
     #[error("the node has stopped: {0}")]
     Stopped(String),
+    /// The request needs a release or a version of the state machine that a member is not known to
+    /// have. It was not applied, and succeeds once all members have been upgraded.
+    #[error("not all members have been upgraded: {0}")]
+    NotUpgraded(String),
 }
 
 impl RequestError {
     /// Returns false if the request was not and will not be applied, so that it is safe to repeat.
     pub fn maybe_applied(&self) -> bool {
         matches!(self, Self::Unknown(_) | Self::UnreadableResponse(_))
+    }
+
+    pub(super) fn stopped(why: impl ToString) -> Self {
+        Self::Stopped(why.to_string())
+    }
+
+    pub(super) fn invalid(why: impl ToString) -> Self {
+        Self::Invalid(why.to_string())
     }
 
     pub(super) fn of(unserved: Unserved) -> Self {

@@ -1,31 +1,50 @@
 //! The format of a snapshot, which is the same on disk and in a transfer.
 //!
 //! ```text
-//! "AQRS" | version 1 | postcard(cluster ID, last entry, membership) | postcard(state) | CRC-32C
+//! "AQRS" | 1 | postcard(cluster ID, last entry, membership)                    | postcard(state) | CRC-32C
+//! "AQRS" | 2 | postcard(cluster ID, last entry, membership, version, sessions) | postcard(state) | CRC-32C
 //! ```
+//!
+//! A node writes format 1 until every member can read format 2.
 
 use std::io::{self, Write};
 
-use super::state::{Applied, MachineType, State};
+use super::entry::Stage;
+use super::state::{Applied, State};
 use crate::leader_mode::check_applied;
-use crate::machine::StateMachine;
+use crate::machine::{StateMachine, Versions};
+use crate::sessions::Sessions;
 
 const MAGIC: [u8; 4] = *b"AQRS";
-const VERSION: u8 = 1;
+const BARE: u8 = 1;
+const WITH_SESSIONS: u8 = 2;
 /// Keeps index arithmetic from overflowing.
 const INDEX_MAX: u64 = u64::MAX / 2;
 
 /// The snapshots of one cluster.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Format {
     pub(super) cluster: u128,
-    pub(super) machine: MachineType,
+    pub(super) versions: Versions,
+}
+
+/// The start of a snapshot, which has no type of the application.
+pub(super) struct Head<'a> {
+    pub(super) applied: Applied,
+    pub(super) stage: Stage,
+    rest: &'a [u8],
 }
 
 impl Format {
     /// Writes a snapshot, unless it could not be read back.
-    pub(super) fn write(self, state: State, mut to: impl Write) -> io::Result<()> {
-        let head = postcard::to_stdvec(&(MAGIC, VERSION, self.cluster, state.applied));
+    pub(super) fn write(&self, state: State, mut to: impl Write) -> io::Result<()> {
+        let origin = (self.cluster, state.applied);
+        let head = match state.stage {
+            Stage::Bare => postcard::to_stdvec(&(MAGIC, BARE, origin)),
+            Stage::Version(version) => {
+                postcard::to_stdvec(&(MAGIC, WITH_SESSIONS, origin, version, state.sessions))
+            }
+        };
         let (head, body) = (
             head.map_err(invalid)?,
             state.machine.encode().map_err(invalid)?,
@@ -36,22 +55,37 @@ impl Format {
         to.write_all(&checksum.to_be_bytes())
     }
 
-    pub(super) fn decode(self, bytes: &[u8]) -> io::Result<State> {
-        let content = match bytes.split_last_chunk() {
-            Some((content, sum)) if crc32c::crc32c(content).to_be_bytes() == *sum => content,
-            _ => return Err(invalid("its checksum is wrong")),
-        };
-        let ((applied, body), name) = (self.split_head(content)?, self.machine.name);
-        let machine = (self.machine.decode)(body);
-        let machine =
-            machine.map_err(|it| invalid(format!("it holds no state of {name:?}: {it}")))?;
-        Ok(State { applied, machine })
+    /// Verifies a whole snapshot's checksum, and decodes its start.
+    pub(super) fn verify<'a>(&self, bytes: &'a [u8]) -> io::Result<Head<'a>> {
+        match bytes.split_last_chunk() {
+            Some((content, sum)) if crc32c::crc32c(content).to_be_bytes() == *sum => {
+                self.head(content)
+            }
+            _ => Err(invalid("its checksum is wrong")),
+        }
     }
 
-    /// Decodes what precedes the state, without verifying the checksum.
-    pub(super) fn split_head(self, bytes: &[u8]) -> io::Result<(Applied, &[u8])> {
-        let head = match bytes.strip_prefix(&MAGIC) {
-            Some([VERSION, head @ ..]) => head,
+    /// Decodes the rest of a verified snapshot.
+    pub(super) fn decode(&self, head: Head<'_>) -> io::Result<State> {
+        let (sessions, body) = match head.stage {
+            Stage::Bare => (Sessions::default(), head.rest),
+            Stage::Version(_) => postcard::take_from_bytes(head.rest).map_err(invalid)?,
+        };
+        let version = self.versions.get(head.stage.version()).map_err(invalid)?;
+        let (machine, name) = ((version.decode)(body), self.versions.name);
+        Ok(State {
+            applied: head.applied,
+            stage: head.stage,
+            sessions,
+            machine: machine
+                .map_err(|it| invalid(format!("it holds no state of {name:?}: {it}")))?,
+        })
+    }
+
+    /// Decodes the start of a snapshot, without verifying the checksum.
+    pub(super) fn head<'a>(&self, bytes: &'a [u8]) -> io::Result<Head<'a>> {
+        let (format, head) = match bytes.strip_prefix(&MAGIC) {
+            Some([format @ (BARE | WITH_SESSIONS), head @ ..]) => (*format, head),
             Some([other, ..]) => {
                 return Err(invalid(format!("this release cannot read format {other}")));
             }
@@ -59,25 +93,34 @@ impl Format {
         };
         let (cluster, head) = postcard::take_from_bytes::<u128>(head).map_err(invalid)?;
         check_applied(head)?;
-        let (applied, body) = postcard::take_from_bytes::<Applied>(head).map_err(invalid)?;
+        let (applied, rest) = postcard::take_from_bytes::<Applied>(head).map_err(invalid)?;
         if cluster != self.cluster {
-            Err(invalid("it belongs to another cluster or state machine"))
+            return Err(invalid("it belongs to another cluster or state machine"));
         } else if applied.index() > INDEX_MAX {
-            Err(invalid("its index is out of range"))
-        } else {
-            Ok((applied, body))
+            return Err(invalid("its index is out of range"));
         }
+        let (stage, rest) = match format {
+            BARE => (Stage::Bare, rest),
+            _ => postcard::take_from_bytes(rest)
+                .map(|(version, rest)| (Stage::Version(version), rest))
+                .map_err(invalid)?,
+        };
+        Ok(Head {
+            applied,
+            stage,
+            rest,
+        })
     }
 }
 
-fn invalid(why: impl ToString) -> io::Error {
+pub(super) fn invalid(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_string())
 }
 
 /// Decodes a snapshot of the cluster ID 0 and encodes it again, for the fuzzer.
 pub fn recode_snapshot<S: StateMachine>(bytes: &[u8]) -> io::Result<Vec<u8>> {
-    let (cluster, machine, mut again) = (0, MachineType::of::<S>(), Vec::new());
-    let format = Format { cluster, machine };
-    format.write(format.decode(bytes)?, &mut again)?;
+    let (cluster, versions, mut again) = (0, Versions::of::<S>(), Vec::new());
+    let format = Format { cluster, versions };
+    format.write(format.decode(format.verify(bytes)?)?, &mut again)?;
     Ok(again)
 }

@@ -2,6 +2,7 @@
 //!
 //! The futures are boxed so that they are compiled in this crate, and not in each application.
 
+mod forward;
 mod requests;
 
 use std::io;
@@ -10,24 +11,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_net::tokio::Endpoint;
+use aqueduct_rpc::msg::ServerConfig;
 use openraft::BasicNode;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub use self::requests::NodeStatus;
+pub(super) use self::requests::{Forms, Written};
 use super::config::NodeConfig;
-use super::directory;
+use super::directory::{self, Opened};
 use super::error::NodeError;
+use super::leading::Leading;
 use super::program::Application;
 use super::runtime::{Boxed, NodeRuntime};
-use super::state::MachineType;
-use super::store::{Store, Types};
+use super::service::{HANDLERS_MAX, NodeService};
+use super::store::Types;
 use crate::durable::retry_while_busy;
 use crate::local::{LocalConfig, LocalNode};
 use crate::log::RedbLog;
+use crate::machine::Versions;
 use crate::net::RaftNet;
+use crate::schema::Schema;
 use crate::server::RaftServer;
+use crate::sessions::ClientSession;
 
 /// How long connections may take to close before they are reset.
 const LINGER: Duration = Duration::from_millis(100);
@@ -38,10 +44,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct Running {
     config: NodeConfig,
     endpoint: Endpoint,
-    local: LocalNode<Types>,
-    store: Arc<Store>,
-    /// Has a permit for each byte of commands that may be uncommitted.
-    window: Arc<Semaphore>,
+    leading: Arc<Leading>,
+    session: ClientSession,
     _server: RaftServer,
     _tasks: JoinSet<()>,
     runtime: Arc<NodeRuntime>,
@@ -52,20 +56,22 @@ impl Running {
     pub(super) fn start(
         runtime: NodeRuntime,
         config: NodeConfig,
-        machine: MachineType,
+        versions: Versions,
         parts: Option<(UdpSocket, RedbLog<Types>)>,
     ) -> Boxed<'static, Result<Self, NodeError>> {
         let runtime = Arc::new(runtime);
         Box::pin(async move {
             config.check().map_err(NodeError::Config)?;
-            (machine.default)().encode().map_err(NodeError::config)?;
-            let program = Application::new((machine.schema)()).map_err(NodeError::Config)?;
+            for number in 0..=versions.newest() {
+                let version = versions.get(number).map_err(NodeError::Config)?;
+                (version.default)().encode().map_err(NodeError::config)?;
+            }
+            let schema = versions.schema();
             let starting = async {
                 let (socket, log) = parts.unzip();
                 let endpoint = bind(&config, socket).await.map_err(NodeError::Listen)?;
-                let opened = directory::open(&config, machine, &program.schema, log).await?;
-                let program = (machine.name, program);
-                Running::assemble(runtime.clone(), config, program, endpoint, opened).await
+                let opened = directory::open(&config, versions, &schema, log).await?;
+                Running::assemble(runtime.clone(), config, schema, endpoint, opened).await
             };
             runtime.enter(starting).await
         })
@@ -74,11 +80,14 @@ impl Running {
     async fn assemble(
         runtime: Arc<NodeRuntime>,
         config: NodeConfig,
-        (name, program): (&str, Application),
+        schema: Schema,
         endpoint: Endpoint,
-        (store, schema): (Arc<Store>, bytes::Bytes),
+        opened: Opened,
     ) -> Result<Self, NodeError> {
-        let (id, log) = (config.id, store.log.clone());
+        let store = opened.store;
+        let (id, name, log) = (config.id, store.format.versions.name, store.log.clone());
+        let program = Application::new(schema, store.stage.subscribe());
+        let program = program.map_err(NodeError::Config)?;
         let listener = endpoint.listen().map_err(NodeError::Listen)?;
         let net = RaftNet::builder(endpoint.clone(), config.identity(name)?)
             .node_keys(config.keys.clone())
@@ -96,10 +105,17 @@ impl Running {
         let mut tasks = JoinSet::new();
         let local = LocalNode::start(settings, net.clone(), log, store.clone(), &mut tasks).await;
         let local = local.map_err(|error| directory::start_error(&config.directory, error))?;
-        let saved = local.log.save_schema(schema).await;
+        let saved = local.log.save_schema(opened.schema).await;
         saved.map_err(NodeError::failed)?;
         let raft = local.raft.clone();
-        let server = net.serve(listener, raft.clone());
+        let leading = Arc::new(Leading::new(local, store, config.timeout));
+        tasks.spawn(leading.clone().upgrade_cluster());
+        let limits = ServerConfig {
+            threads: HANDLERS_MAX,
+            ..net.server_config()
+        };
+        let service = NodeService::new(leading.clone());
+        let server = RaftServer::start(listener, net.hello(), limits, service);
         if config.members.keys().next() == Some(&id) {
             let members = config
                 .members
@@ -109,13 +125,11 @@ impl Running {
             // This fails only if Raft stops, which `failure` reports.
             tasks.spawn(async move { drop(net.initialize(&raft, members).await) });
         }
-        let window = Arc::new(Semaphore::new(requests::WINDOW_BYTES));
         Ok(Running {
             config,
             endpoint,
-            local,
-            store,
-            window,
+            leading,
+            session: ClientSession::default(),
             _server: server,
             _tasks: tasks,
             runtime,
@@ -124,20 +138,20 @@ impl Running {
 
     /// Returns why the node has stopped by itself, if it has.
     pub(super) fn failure(&self) -> Option<NodeError> {
-        self.local.failure().map(NodeError::of)
+        self.leading.local.failure().map(NodeError::of)
     }
 
     /// Completes when Raft has stopped. The future does not keep the files open.
     pub(super) fn stopped(&self) -> Boxed<'static, ()> {
-        Box::pin(self.local.stopped())
+        Box::pin(self.leading.local.stopped())
     }
 
     pub(super) fn shutdown(self: Arc<Self>) -> Boxed<'static, Result<(), NodeError>> {
         let (endpoint, runtime) = (self.endpoint.clone(), self.runtime.clone());
         let handle = runtime.handle().clone();
         let closing = async move {
-            self.local.hand_over().await;
-            let mut closing = self.local.stop().await;
+            self.leading.local.hand_over().await;
+            let mut closing = self.leading.local.stop().await;
             drop(self);
             closing.log_closed().await;
             endpoint.close(LINGER).await;

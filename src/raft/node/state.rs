@@ -1,71 +1,15 @@
-//! The application's state without its type, so that openraft is compiled only once.
+//! [`State`]: the result of all applied entries, which is the same on every node.
 
-use std::any::Any;
-
-use aqueduct_rpc::internal::{Fingerprint, decode_accepted};
-use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
-use bytes::Bytes;
+use aqueduct_rpc::msg::{Codec, Postcard};
 use openraft::{BasicNode, LogId, SnapshotMeta, StoredMembership};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::StateMachine;
-use crate::schema::Schema;
+use super::entry::{Command, Entry, Operation, Outcome, Payload, Stage};
+use crate::machine::{Machine, Response, Versions};
+use crate::sessions::{Lookup, Sessions};
 
-/// An encoded response, or the reason why it has no readable encoding.
-pub(super) type Response = Result<Bytes, String>;
-
-/// A [`StateMachine`] whose commands and responses are encoded.
-pub(super) trait Machine: Any + Send {
-    fn apply_encoded(&mut self, index: u64, command: &[u8]) -> Result<Response, CodecError>;
-
-    fn duplicate(&self) -> Box<dyn Machine>;
-
-    /// Encodes the state, unless it could not be read back.
-    fn encode(self: Box<Self>) -> Result<Bytes, CodecError>;
-}
-
-impl<S: StateMachine> Machine for S {
-    fn apply_encoded(&mut self, index: u64, command: &[u8]) -> Result<Response, CodecError> {
-        let response = self.apply(index, decode_accepted(command)?);
-        Ok(Postcard
-            .encode_checked(&response)
-            .map_err(|it| it.to_string()))
-    }
-
-    fn duplicate(&self) -> Box<dyn Machine> {
-        Box::new(self.clone())
-    }
-
-    fn encode(self: Box<Self>) -> Result<Bytes, CodecError> {
-        let (fingerprint, bytes) = (Fingerprint::of(&self)?, Postcard.encode(&self)?);
-        // Make room for the decoded copy.
-        drop(self);
-        fingerprint.verify(decode_accepted::<S>(&bytes))?;
-        Ok(bytes)
-    }
-}
-
-type Decode = fn(&[u8]) -> Result<Box<dyn Machine>, CodecError>;
-
-/// The name and the constructors of a type of [`Machine`].
-#[derive(Clone, Copy)]
-pub(super) struct MachineType {
-    pub(super) name: &'static str,
-    pub(super) default: fn() -> Box<dyn Machine>,
-    pub(super) decode: Decode,
-    pub(super) schema: fn() -> Schema,
-}
-
-impl MachineType {
-    pub(super) fn of<S: StateMachine>() -> Self {
-        MachineType {
-            name: S::NAME,
-            default: || Box::new(S::default()),
-            decode: |bytes| Ok(Box::new(decode_accepted::<S>(bytes)?)),
-            schema: Schema::of::<S, S::Command>,
-        }
-    }
-}
+/// The largest response that a session keeps.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The last entry and the last membership that a state includes.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -88,15 +32,105 @@ impl Applied {
     }
 }
 
-/// The result of all applied entries.
 pub(super) struct State {
     pub(super) applied: Applied,
+    pub(super) stage: Stage,
+    pub(super) sessions: Sessions,
+    /// It has the version of `stage`.
     pub(super) machine: Box<dyn Machine>,
+}
+
+impl State {
+    pub(super) fn new(versions: &Versions) -> Self {
+        State {
+            applied: Applied::default(),
+            stage: Stage::Bare,
+            sessions: Sessions::default(),
+            machine: (versions.first().default)(),
+        }
+    }
+
+    /// Applies the next entry. It fails if this program cannot read the entry.
+    pub(super) fn apply(
+        &mut self,
+        versions: &Versions,
+        Entry { log_id, payload }: Entry,
+    ) -> Result<Outcome, String> {
+        self.applied.last = Some(log_id);
+        match payload {
+            Payload::Blank => {}
+            Payload::Bare(encoded) => return self.execute(0, &encoded),
+            Payload::Membership(members) => {
+                self.applied.members = StoredMembership::new(Some(log_id), members);
+            }
+            Payload::V1(Operation::Upgrade(version)) => self.upgrade(versions, version)?,
+            Payload::V1(Operation::Open(nonce)) => {
+                return Ok(Outcome::Opened(self.sessions.open(nonce, log_id.index)));
+            }
+            Payload::V1(Operation::Command(command)) => return self.execute_once(&command),
+        }
+        Ok(Outcome::None)
+    }
+
+    pub(super) fn upgrade(&mut self, versions: &Versions, to: usize) -> Result<(), String> {
+        if Stage::Version(to) > self.stage {
+            let old = std::mem::replace(&mut self.machine, (versions.get(to)?.default)());
+            self.machine = versions.convert(old, self.stage.version(), to);
+            self.stage = Stage::Version(to);
+        }
+        Ok(())
+    }
+
+    fn execute_once(&mut self, command: &Command) -> Result<Outcome, String> {
+        let Some((session, seq, ack_below)) = command.key else {
+            return self.execute(command.version, &command.encoded);
+        };
+        let index = self.applied.index();
+        match self.sessions.look_up(session, seq, ack_below, index) {
+            Lookup::Applied(kept) => return Postcard.decode(&kept).map_err(|it| it.to_string()),
+            Lookup::Expired => return Ok(Outcome::Expired),
+            Lookup::New => {}
+        }
+        let mut outcome = self.execute(command.version, &command.encoded)?;
+        if let Outcome::Applied(_, response) = &mut outcome {
+            limit(response);
+            let kept = Postcard.encode(&outcome).map_err(|it| it.to_string())?;
+            self.sessions.record(session, seq, kept);
+        }
+        Ok(outcome)
+    }
+
+    fn execute(&mut self, version: usize, command: &[u8]) -> Result<Outcome, String> {
+        if version != self.stage.version() {
+            return Ok(Outcome::Outdated);
+        }
+        let index = self.applied.index();
+        let response = self
+            .machine
+            .apply_encoded(index, command)
+            .map_err(|error| {
+                format!("this version of the program cannot decode command {index}: {error}")
+            })?;
+        Ok(Outcome::Applied(version, response))
+    }
 }
 
 impl Clone for State {
     fn clone(&self) -> Self {
-        let (applied, machine) = (self.applied.clone(), self.machine.duplicate());
-        State { applied, machine }
+        State {
+            applied: self.applied.clone(),
+            stage: self.stage,
+            sessions: self.sessions.clone(),
+            machine: self.machine.duplicate(),
+        }
+    }
+}
+
+fn limit(response: &mut Response) {
+    let bytes = response.as_ref().map_or(0, |it| it.len());
+    if bytes > RESPONSE_BYTES_MAX {
+        *response = Err(format!(
+            "it has {bytes} bytes; the limit is {RESPONSE_BYTES_MAX}"
+        ));
     }
 }

@@ -7,18 +7,18 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use openraft::storage::RaftStateMachine;
 use openraft::{
-    BasicNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, Snapshot, SnapshotMeta,
-    StorageError, StorageIOError, StoredMembership,
+    BasicNode, LogId, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError, StorageIOError,
+    StoredMembership,
 };
 use portable_atomic::{AtomicU64, Ordering::Relaxed};
-use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard};
+use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, watch};
 
 use super::config::NodeConfig;
+use super::entry::{self, Entry, Payload, Stage};
 use super::format::Format;
-use super::state::{Applied, Response, State};
+use super::state::{Applied, State};
 use crate::durable::DiskFailure;
 use crate::local::{BasicTypes, LocalStore};
 use crate::log::RedbLog;
@@ -28,7 +28,7 @@ use crate::wire::META_BYTES_MAX;
 /// The directory of the snapshot files, within the node's.
 pub(super) const STATE: &str = "state";
 
-openraft::declare_raft_types!(pub(super) Types: D = Bytes, R = Response, SnapshotData = Transfer<State>);
+openraft::declare_raft_types!(pub(super) Types: D = Payload, R = entry::Outcome, Entry = Entry, SnapshotData = Transfer<State>);
 
 impl BasicTypes for Types {}
 
@@ -38,7 +38,9 @@ pub(super) struct Store {
     /// It is `None` once the state machine has failed, so that a half-applied command is never seen.
     state: Mutex<Option<State>>,
     files: Arc<SnapshotDir>,
-    format: Format,
+    pub(super) format: Format,
+    /// The stage of `state`.
+    pub(super) stage: watch::Sender<Stage>,
     snapshot_bytes: AtomicU64,
     received_bytes_max: u64,
     /// Its file lock keeps a restarted node out for as long as a thread may publish a snapshot.
@@ -46,30 +48,23 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Loads the current snapshot, if there is one. This blocks.
-    pub(super) fn open(
+    /// `snapshot_bytes` is the size of the snapshot that `state` came from, or 0.
+    pub(super) fn new(
         config: &NodeConfig,
         format: Format,
-        log: RedbLog<Types>,
-    ) -> io::Result<Self> {
-        let files = SnapshotDir::open(&config.directory.join(STATE), log.disk_failure())?;
-        let bytes = files.current()?.map(|it| read(&it, u64::MAX)).transpose()?;
-        let state = match &bytes {
-            Some(bytes) => format.decode(bytes)?,
-            None => State {
-                applied: Applied::default(),
-                machine: (format.machine.default)(),
-            },
-        };
+        (log, files): (RedbLog<Types>, SnapshotDir),
+        (state, snapshot_bytes): (State, usize),
+    ) -> Self {
         files.on_found(state.applied.index());
-        Ok(Store {
+        Store {
+            stage: watch::Sender::new(state.stage),
             state: Mutex::new(Some(state)),
             files: Arc::new(files),
             format,
-            snapshot_bytes: AtomicU64::new(bytes.map_or(0, |it| it.len() as u64)),
+            snapshot_bytes: AtomicU64::new(snapshot_bytes as u64),
             received_bytes_max: config.snapshot_bytes_max,
             log,
-        })
+        }
     }
 
     pub(super) async fn state(&self) -> io::Result<MappedMutexGuard<'_, State>> {
@@ -88,13 +83,25 @@ impl Store {
         done.map_err(failed).flatten().map_err(fatal)
     }
 
-    fn apply_all(&self, entries: Vec<Entry<Types>>) -> io::Result<Vec<Response>> {
+    fn apply_all(&self, entries: Vec<Entry>) -> io::Result<Vec<entry::Outcome>> {
         let mut slot = self.state.blocking_lock();
         let mut state = slot.take().ok_or_else(has_failed)?;
-        let responses = entries.into_iter().map(|entry| apply(&mut state, entry));
-        let responses = responses.collect::<io::Result<_>>()?;
+        let apply = |entry| state.apply(&self.format.versions, entry);
+        let outcomes: Result<_, _> = entries.into_iter().map(apply).collect();
+        let outcomes = outcomes.map_err(io::Error::other)?;
+        self.put(&mut slot, state);
+        Ok(outcomes)
+    }
+
+    fn put(&self, slot: &mut Option<State>, state: State) {
+        let stage = state.stage;
         *slot = Some(state);
-        Ok(responses)
+        if self
+            .stage
+            .send_if_modified(|it| std::mem::replace(it, stage) != stage)
+        {
+            tracing::info!(version = stage.version(), "the state is upgraded");
+        }
     }
 
     fn copy(&self) -> io::Result<State> {
@@ -120,7 +127,8 @@ impl Store {
             let why = format!("it has {bytes} bytes, and `snapshot_bytes_max` is {max}");
             return Err(io::Error::other(why));
         }
-        let state = self.format.decode(&read(&unfinished.file, max)?)?;
+        let bytes = read(&unfinished.file, max)?;
+        let state = self.format.decode(self.format.verify(&bytes)?)?;
         self.publish(unfinished, &state.applied)?;
         Ok(state)
     }
@@ -137,9 +145,9 @@ impl Store {
             return Ok(None);
         }
         if let Some(file) = self.files.current()?.filter(|_| !self.files.is_corrupt())
-            && let Ok((applied, _)) = self.format.split_head(&read(&file, META_BYTES_MAX as u64)?)
+            && let Ok(head) = self.format.head(&read(&file, META_BYTES_MAX as u64)?)
         {
-            return self.to_send(file, applied).map(Some);
+            return self.to_send(file, head.applied).map(Some);
         }
         self.build(self.copy()?).map(Some)
     }
@@ -177,9 +185,9 @@ impl RaftStateMachine<Types> for Arc<Store> {
         Ok((applied.last, applied.members))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Outcome<Vec<Response>>
+    async fn apply<I>(&mut self, entries: I) -> Outcome<Vec<entry::Outcome>>
     where
-        I: IntoIterator<Item = Entry<Types>> + Send,
+        I: IntoIterator<Item = Entry> + Send,
     {
         let entries = Vec::from_iter(entries);
         self.run(|store| store.apply_all(entries)).await
@@ -210,7 +218,7 @@ impl RaftStateMachine<Types> for Arc<Store> {
     ) -> Outcome<()> {
         let state = snapshot.into_state().await.map_err(fatal)?;
         let installed = self.run(|store| {
-            *store.state.blocking_lock() = Some(state);
+            store.put(&mut store.state.blocking_lock(), state);
             Ok(())
         });
         installed.await
@@ -240,30 +248,8 @@ impl RaftSnapshotBuilder<Types> for Builder {
     }
 }
 
-fn apply(state: &mut State, Entry { log_id, payload }: Entry<Types>) -> io::Result<Response> {
-    state.applied.last = Some(log_id);
-    match payload {
-        EntryPayload::Blank => {}
-        EntryPayload::Membership(members) => {
-            state.applied.members = StoredMembership::new(Some(log_id), members);
-        }
-        EntryPayload::Normal(command) => {
-            let index = log_id.index;
-            return state
-                .machine
-                .apply_encoded(index, &command)
-                .map_err(|error| {
-                    io::Error::other(format!(
-                        "this version of the program cannot decode command {index}: {error}"
-                    ))
-                });
-        }
-    }
-    Ok(Ok(Bytes::new()))
-}
-
 /// Reads up to `bytes_max` from the start of a file.
-fn read(mut file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
+pub(super) fn read(mut file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.rewind()?;
     file.take(bytes_max).read_to_end(&mut bytes)?;

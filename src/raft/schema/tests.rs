@@ -40,7 +40,7 @@ types! {
     removed { pub(super) enum C { Withdraw(u32) } }
     renamed { pub(super) enum D { Add(u64), Take { amount: u32 } } }
     aliased { pub(super) enum C { #[serde(alias = "A", alias = "Z")] Deposit(u32), Withdraw(u32) } }
-    aliased_swap { pub(super) enum C { #[serde(alias = "A")] Withdraw(u32), Deposit(u32) } }
+    aliased_swap { pub(super) enum C { #[serde(alias = "B")] Withdraw(u32), Deposit(u32) } }
     longer { pub(super) enum C { Deposit(u32), Withdraw(u32, String) } }
     span { pub(super) struct S { #[serde(alias = "begin")] from: u64, owner: Email, to: u64 } }
     swapped { pub(super) struct S { to: u64, owner: Email, from: u64 } }
@@ -109,19 +109,22 @@ fn a_change_is_found_behind_recursive_nested_and_validating_types() {
 fn the_stored_schema_remembers_a_variant_across_a_rollback() {
     let (state, commands) = (None, 0);
     let adopt = |schema: Schema, stored| schema.adopt(stored, InUse { state, commands });
-    let stored = adopt(Schema::of::<u64, appended::C>(), None).unwrap();
+    let stored = adopt(Schema::of::<u64, appended::C, ()>(), None).unwrap();
     // Without a snapshot, the state may change.
-    let rolled_back = adopt(Schema::of::<i64, first::C>(), Some(&stored)).unwrap();
-    let again = adopt(Schema::of::<i64, first::C>(), Some(&rolled_back));
+    let rolled_back = adopt(Schema::of::<i64, first::C, ()>(), Some(&stored)).unwrap();
+    let again = adopt(Schema::of::<i64, first::C, ()>(), Some(&rolled_back));
     assert_eq!(again.as_ref(), Ok(&rolled_back));
-    let other = adopt(Schema::of::<i64, other_appended::C>(), Some(&rolled_back));
+    let other = adopt(
+        Schema::of::<i64, other_appended::C, ()>(),
+        Some(&rolled_back),
+    );
     assert!(other.is_err_and(|why| why.contains(".Refund`")));
 }
 
 #[test]
 fn the_encoding_of_a_schema_is_fixed() {
-    let bytes = b"\x01\x01\x03u64\x01\x04\x03u64\x00\x02()\x01\x0c\x00\x00";
-    assert_eq!(Schema::decode(bytes), Ok(Schema::of::<u64, ()>()));
+    let bytes = b"\x01\x01\x03u64\x01\x04\x03u64\x00\x02()\x01\x0c\x00\x00\x02()\x01\x0c\x00\x00";
+    assert_eq!(Schema::decode(bytes), Ok(Schema::of::<u64, (), ()>()));
 }
 
 #[test]
@@ -141,8 +144,16 @@ fn a_hostile_schema_is_refused_within_bounds() {
     let endless = merge(&ring(10_007), &ring(10_009));
     assert!(endless.is_err_and(|why| why.contains("too large")));
     let schema = |state: Shape| {
-        let command = ring(1);
-        Postcard.encode(&(FORMAT, [Types { state, command }].as_slice()))
+        let (command, response) = (ring(1), ring(1));
+        Postcard.encode(&(
+            FORMAT,
+            [Types {
+                state,
+                command,
+                response,
+            }]
+            .as_slice(),
+        ))
     };
     let mut dangling = ring(2);
     dangling.nodes.pop();

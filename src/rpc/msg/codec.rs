@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::depth::{DEPTH_MAX, too_deep};
-use self::fingerprint::Fingerprint;
+use self::fingerprint::{Fingerprint, too_large};
 use super::error::{RpcError, Status, code};
 
 /// An encoding or decoding error.
@@ -96,9 +96,26 @@ impl Postcard {
         &self,
         value: &T,
     ) -> Result<Bytes, CodecError> {
-        // The fingerprint comes first, because it stops at the limit and the encoder does not.
-        let fingerprint = Fingerprint::within(value, DEPTH_MAX)?;
+        self.encode_within(value, usize::MAX)
+    }
+
+    /// Like [`Postcard::encode_checked`], with a limit on the size. The work on a value that exceeds
+    /// it does not grow with the value.
+    ///
+    /// # Errors
+    /// As [`Postcard::encode_checked`].
+    #[doc(hidden)]
+    pub fn encode_within<T: Serialize + DeserializeOwned>(
+        &self,
+        value: &T,
+        bytes_max: usize,
+    ) -> Result<Bytes, CodecError> {
+        // The fingerprint comes first, because it stops at the limits and the encoder does not.
+        let fingerprint = Fingerprint::within(value, DEPTH_MAX, bytes_max)?;
         let bytes = self.encode(value)?;
+        if bytes.len() > bytes_max {
+            return Err(CodecError::Encode(too_large(bytes_max)));
+        }
         fingerprint.verify(self.decode::<T>(&bytes))?;
         Ok(bytes)
     }

@@ -17,7 +17,6 @@ const DETERMINISTIC: &[&str] = &[
     "src/chain/membership.rs",
     "src/chain/replica.rs",
     "src/chain/replica",
-    "src/chain/sessions.rs",
     "src/chain/store.rs",
     "src/chain/watchdog.rs",
     "src/kv/answer.rs",
@@ -27,6 +26,8 @@ const DETERMINISTIC: &[&str] = &[
     "src/kv/snapshot.rs",
     "src/kv/state.rs",
     "src/kv/state",
+    "src/raft/node/state.rs",
+    "src/raft/sessions.rs",
 ];
 
 /// The files of deterministic code that may use hash maps, because they seed the hasher and never

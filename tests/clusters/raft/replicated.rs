@@ -1,6 +1,7 @@
 //! `RaftNode` under faults, with clients whose histories must be linearizable.
 
 mod cluster;
+mod forwarding;
 mod load;
 mod requests;
 mod trap;
@@ -229,8 +230,9 @@ fn writes_to_a_hung_disk_time_out_and_are_limited_in_number() {
         cluster.launch_with(config).await;
         let node = cluster.node(cluster.leader().await);
         node.write(&SET).await.unwrap().unwrap();
-        // The membership and the leader's blank entry come first. The status lags behind the response.
-        let before = 2;
+        // The membership, the leader's blank entry and the upgrade of the format come first. The status
+        // lags behind the response.
+        let before = 3;
         until(|| cluster.status(1).applied_index == before).await;
         let stall = cluster.stall(1);
         let writes =

@@ -2,6 +2,8 @@
 
 #[path = "../kv/fixtures/notes.rs"]
 mod notes;
+#[path = "../kv/fixtures/tally.rs"]
+pub(super) mod tally;
 
 use aqueduct_clusters::archive::{Archive, OTHER_BUILDS, RELEASES};
 use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError};

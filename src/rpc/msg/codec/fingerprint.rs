@@ -3,6 +3,7 @@
 //! Comparing encodings cannot tell that. An equal `HashMap` encodes in another order, and a value
 //! with an omitted field can decode as a different value that has the same encoding.
 
+use std::cell::Cell;
 use std::fmt::Display;
 
 use serde::ser::{self, Serialize};
@@ -23,12 +24,21 @@ impl Fingerprint {
     /// # Errors
     /// If the value cannot be serialized, or omits a field.
     pub fn of<T: Serialize>(value: &T) -> Result<Self, CodecError> {
-        Self::within(value, usize::MAX)
+        Self::within(value, usize::MAX, usize::MAX)
     }
 
-    /// Like [`Fingerprint::of`], but fails if the value has more than this many levels.
-    pub(super) fn within<T: Serialize>(value: &T, levels: usize) -> Result<Self, CodecError> {
-        let hash = value.serialize(Hasher { levels });
+    /// Like [`Fingerprint::of`], but fails if the value has more than this many levels, or as soon
+    /// as its encoding is certain to exceed `bytes_max`.
+    pub(super) fn within<T: Serialize>(
+        value: &T,
+        levels: usize,
+        bytes_max: usize,
+    ) -> Result<Self, CodecError> {
+        let size = &Size {
+            max: bytes_max,
+            left: Cell::new(bytes_max),
+        };
+        let hash = value.serialize(Hasher { levels, size });
         hash.map(Fingerprint).map_err(CodecError::encode)
     }
 
@@ -68,39 +78,61 @@ fn mix(first: u64, second: u64) -> u64 {
 }
 
 #[derive(Clone, Copy)]
-struct Hasher {
+struct Hasher<'a> {
     /// The levels that the value may still open.
     levels: usize,
+    size: &'a Size,
 }
 
-impl Hasher {
+/// The limit on the bytes of an encoding, and at most how many of them are left.
+struct Size {
+    max: usize,
+    left: Cell<usize>,
+}
+
+/// Returns the text of the error for a value whose encoding exceeds `bytes_max`.
+pub(super) fn too_large(bytes_max: usize) -> String {
+    format!("the value is too large; the limit is {bytes_max} bytes")
+}
+
+impl<'a> Hasher<'a> {
+    /// Counts the length of a string or a collection. Each element takes a byte besides the lengths
+    /// within it, unless its type is empty.
+    fn count(self, len: usize) -> Result<u64, Error> {
+        let left = self.size.left.get().checked_sub(len);
+        self.size
+            .left
+            .set(left.ok_or_else(|| Error(too_large(self.size.max)))?);
+        Ok(len as u64)
+    }
+
     /// Returns the hasher for the contents of a value.
     fn descend(self) -> Result<Self, Error> {
         let levels = self.levels.checked_sub(1);
         let levels = levels.ok_or_else(|| Error(too_deep()))?;
-        Ok(Hasher { levels })
+        Ok(Hasher { levels, ..self })
     }
 
-    fn ordered(self, variant: u32) -> Result<Ordered, Error> {
+    fn ordered(self, variant: u32) -> Result<Ordered<'a>, Error> {
         let (hasher, hash) = (self.descend()?, variant.into());
         Ok(Ordered { hasher, hash })
     }
 
-    fn unordered(self) -> Result<Unordered, Error> {
+    fn unordered(self) -> Result<Unordered<'a>, Error> {
         let (hasher, sum, key) = (self.descend()?, 0, 0);
         Ok(Unordered { hasher, sum, key })
     }
 }
 
 /// The hash of a tuple or struct so far.
-struct Ordered {
-    hasher: Hasher,
+struct Ordered<'a> {
+    hasher: Hasher<'a>,
     hash: u64,
 }
 
 /// The hash of a sequence or map so far.
-struct Unordered {
-    hasher: Hasher,
+struct Unordered<'a> {
+    hasher: Hasher<'a>,
     sum: u64,
     key: u64,
 }
@@ -114,16 +146,16 @@ macro_rules! methods {
     )*};
 }
 
-impl ser::Serializer for Hasher {
+impl<'a> ser::Serializer for Hasher<'a> {
     type Ok = u64;
     type Error = Error;
-    type SerializeSeq = Unordered;
-    type SerializeMap = Unordered;
-    type SerializeTuple = Ordered;
-    type SerializeTupleStruct = Ordered;
-    type SerializeTupleVariant = Ordered;
-    type SerializeStruct = Ordered;
-    type SerializeStructVariant = Ordered;
+    type SerializeSeq = Unordered<'a>;
+    type SerializeMap = Unordered<'a>;
+    type SerializeTuple = Ordered<'a>;
+    type SerializeTupleStruct = Ordered<'a>;
+    type SerializeTupleVariant = Ordered<'a>;
+    type SerializeStruct = Ordered<'a>;
+    type SerializeStructVariant = Ordered<'a>;
 
     methods! {
         serialize_bool(value: bool) = value.into();
@@ -140,19 +172,25 @@ impl ser::Serializer for Hasher {
         serialize_i128(value: i128) = mix((value >> 64) as u64, value as u64);
         serialize_f32(value: f32) = value.to_bits().into();
         serialize_f64(value: f64) = value.to_bits();
-        serialize_str(value: &str) = value.len() as u64;
-        serialize_bytes(value: &[u8]) = value.len() as u64;
         serialize_none() = 0;
         serialize_unit() = 0;
         serialize_unit_struct(_: &str) = 0;
         serialize_unit_variant(_: &str, at: u32, _: &str) = at.into();
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Ordered, Error> {
+    fn serialize_str(self, value: &str) -> Result<u64, Error> {
+        self.count(value.len())
+    }
+
+    fn serialize_bytes(self, value: &[u8]) -> Result<u64, Error> {
+        self.count(value.len())
+    }
+
+    fn serialize_tuple(self, _: usize) -> Result<Ordered<'a>, Error> {
         self.ordered(0)
     }
 
-    fn serialize_tuple_struct(self, _: &str, _: usize) -> Result<Ordered, Error> {
+    fn serialize_tuple_struct(self, _: &str, _: usize) -> Result<Ordered<'a>, Error> {
         self.ordered(0)
     }
 
@@ -162,11 +200,11 @@ impl ser::Serializer for Hasher {
         at: u32,
         _: &str,
         _: usize,
-    ) -> Result<Ordered, Error> {
+    ) -> Result<Ordered<'a>, Error> {
         self.ordered(at)
     }
 
-    fn serialize_struct(self, _: &str, _: usize) -> Result<Ordered, Error> {
+    fn serialize_struct(self, _: &str, _: usize) -> Result<Ordered<'a>, Error> {
         self.ordered(0)
     }
 
@@ -176,17 +214,18 @@ impl ser::Serializer for Hasher {
         at: u32,
         _: &str,
         _: usize,
-    ) -> Result<Ordered, Error> {
+    ) -> Result<Ordered<'a>, Error> {
         self.ordered(at)
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Unordered, Error> {
+    fn serialize_seq(self, len: Option<usize>) -> Result<Unordered<'a>, Error> {
+        self.count(len.unwrap_or(0))?;
         self.unordered()
     }
 
-    fn serialize_map(self, len: Option<usize>) -> Result<Unordered, Error> {
+    fn serialize_map(self, len: Option<usize>) -> Result<Unordered<'a>, Error> {
         let why = "postcard cannot write a map of unknown length, as `#[serde(flatten)]` makes";
-        len.ok_or_else(|| Error(why.into()))?;
+        self.count(len.ok_or_else(|| Error(why.into()))?)?;
         self.unordered()
     }
 
@@ -220,7 +259,7 @@ impl ser::Serializer for Hasher {
 /// Implements a trait for tuples or, with the type of a field's name, for structs.
 macro_rules! ordered {
     ($trait:ident, $add:ident $(, $name:ty)?) => {
-        impl ser::$trait for Ordered {
+        impl ser::$trait for Ordered<'_> {
             type Ok = u64;
             type Error = Error;
 
@@ -249,7 +288,7 @@ ordered!(SerializeTupleVariant, serialize_field);
 ordered!(SerializeStruct, serialize_field, &str);
 ordered!(SerializeStructVariant, serialize_field, &str);
 
-impl ser::SerializeSeq for Unordered {
+impl ser::SerializeSeq for Unordered<'_> {
     type Ok = u64;
     type Error = Error;
 
@@ -262,7 +301,7 @@ impl ser::SerializeSeq for Unordered {
     }
 }
 
-impl ser::SerializeMap for Unordered {
+impl ser::SerializeMap for Unordered<'_> {
     type Ok = u64;
     type Error = Error;
 

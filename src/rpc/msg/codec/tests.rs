@@ -181,3 +181,21 @@ fn width_does_not_count_as_depth() {
     let bytes = Postcard.encode_checked(&wide).unwrap();
     assert_eq!(Postcard.decode(&bytes), Ok(wide));
 }
+
+#[test]
+fn an_oversized_value_is_refused_without_visiting_it() {
+    #[derive(Clone, serde::Deserialize)]
+    struct Unvisited;
+
+    impl Serialize for Unvisited {
+        fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+            panic!("it was visited");
+        }
+    }
+
+    let value = (vec![vec![1_u8; 30]; 3], vec![Unvisited; 30]);
+    let error = Postcard.encode_within(&value, 100).unwrap_err();
+    assert!(error.to_string().contains("the limit is 100"), "{error}");
+    assert!(Postcard.encode_within(&value.0, 94).is_ok());
+    assert!(Postcard.encode_within(&value.0, 93).is_err());
+}

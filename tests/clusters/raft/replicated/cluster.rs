@@ -19,7 +19,9 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::trap::{Held, Step, TRAP, Trap, Trapped};
+use crate::chain::journal::Set;
 use crate::chain::roles::certified;
+use crate::raft::upgrades::once_upgraded;
 
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
 
@@ -118,11 +120,20 @@ impl Cluster {
             sleep(PAUSE).await;
             let nodes = self.nodes.lock().unwrap().clone();
             for (id, node) in nodes {
-                if node.read(&0).await.is_ok() {
+                let leads = || {
+                    node.status()
+                        .is_ok_and(|it| it.leader.is_some_and(|it| it.id == id))
+                };
+                if leads() && node.read(&0).await.is_ok() && leads() {
                     return id;
                 }
             }
         }
+    }
+
+    pub(super) async fn submit_once_upgraded(&self, id: u64, command: &Set) {
+        let node = self.node(id);
+        assert_eq!(once_upgraded(|| node.submit(command)).await, Ok(()));
     }
 
     pub(super) async fn add_learner(&self, id: u64) {

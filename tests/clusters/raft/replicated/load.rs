@@ -25,11 +25,22 @@ struct Shared {
     recorder: Recorder,
     swaps: AtomicU64,
     is_paused: AtomicBool,
+    is_forwarding: bool,
 }
 
 impl Load {
     pub(super) fn start(cluster: &Cluster) -> Self {
+        Load::new(cluster, false)
+    }
+
+    /// Starts clients that each stay with one node, which forwards their writes.
+    pub(super) fn forwarding(cluster: &Cluster) -> Self {
+        Load::new(cluster, true)
+    }
+
+    fn new(cluster: &Cluster, is_forwarding: bool) -> Self {
         let shared = Arc::new(Shared {
+            is_forwarding,
             nodes: cluster.nodes.clone(),
             ..Shared::default()
         });
@@ -85,7 +96,7 @@ impl Shared {
         let node_at = |id| self.nodes.lock().unwrap().get(&id).cloned();
         loop {
             if let Some(node) = node_at(*at) {
-                match execute(&node, &call).await {
+                match execute(&node, &call, self.is_forwarding).await {
                     Err(error) if !error.maybe_applied() => {}
                     // A node that has lost power meanwhile could not have responded.
                     Ok(reply) if node_at(*at).is_some_and(|it| Arc::ptr_eq(&it, &node)) => {
@@ -101,7 +112,7 @@ impl Shared {
     }
 }
 
-async fn execute(node: &Node, call: &Call) -> Result<Reply, RequestError> {
+async fn execute(node: &Node, call: &Call, is_forwarding: bool) -> Result<Reply, RequestError> {
     let Call::Swap {
         expect,
         value: Some(id),
@@ -110,6 +121,10 @@ async fn execute(node: &Node, call: &Call) -> Result<Reply, RequestError> {
         return node.read(&0).await.map(Reply::Value);
     };
     let (key, expect) = (0, Some(expect));
-    let swapped = node.write(&Set { id, key, expect }).await?;
+    let set = Set { id, key, expect };
+    let swapped = match is_forwarding {
+        true => node.submit(&set).await?,
+        false => node.write(&set).await?,
+    };
     Ok(swapped.map_or_else(Reply::Not, |()| Reply::Done))
 }

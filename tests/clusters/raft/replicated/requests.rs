@@ -51,7 +51,14 @@ fn unreadable_and_oversized_commands_are_not_proposed() {
         assert_eq!(node.write(&sized(4 << 20)).await, Ok(Value::Plain));
         let response = node.write(&Command::RespondUnreadably).await;
         assert!(matches!(response, Err(RequestError::UnreadableResponse(_))));
-        assert_eq!(node.read(&true).await, Ok(Ok(2)));
+        assert_eq!(node.submit(&sized(4 << 20)).await, Ok(Value::Plain));
+        let response = node.submit(&Command::RespondUnreadably).await;
+        assert!(matches!(response, Err(RequestError::UnreadableResponse(_))));
+        let response = node.submit(&Command::RespondAtLength(4 << 20)).await;
+        assert!(
+            matches!(response, Err(RequestError::UnreadableResponse(it)) if it.contains("limit"))
+        );
+        assert_eq!(node.read(&true).await, Ok(Ok(5)));
         let (stopped, changed, ended) = tokio::join!(
             node.stopped(),
             node.leader_changed(Some(1)),
@@ -150,10 +157,10 @@ fn a_damaged_or_foreign_directory_is_refused_and_left_intact() {
             fs::rename(&aside, path).unwrap();
         }
         let intact = fs::read(&snapshot).unwrap();
-        assert!(intact.starts_with(b"AQRS\x01"));
+        assert!(intact.starts_with(b"AQRS\x02"));
         for (at, is_sealed, why) in [
             (20, false, "checksum"),
-            (4, true, "format 3"),
+            (4, true, "format 0"),
             (5, true, "another cluster"),
         ] {
             let mut bytes = intact.clone();

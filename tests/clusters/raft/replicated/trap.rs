@@ -1,4 +1,4 @@
-//! A state machine that a test can hold in the middle of a snapshot or a query.
+//! A state machine that a test can hold in the middle of a snapshot, a query or a command.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, mpsc};
@@ -16,6 +16,7 @@ pub(super) enum Step {
     /// The state is dropped, as when a snapshot replaces it.
     Replace,
     Query,
+    Apply,
 }
 
 /// Blocks a node's thread until it is dropped.
@@ -78,6 +79,7 @@ impl StateMachine for Trapped {
 
     fn apply(&mut self, index: u64, set: Set) -> Self::Response {
         assert!(self.0.applied.last().is_none_or(|(last, _)| *last < index));
+        pass(Step::Apply);
         self.0.apply(index, set)
     }
 

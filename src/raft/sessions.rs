@@ -1,7 +1,9 @@
-//! The responses that make a retried command apply once.
+//! The responses that make a retried command apply once, on a `RaftNode` and in a chain.
 //!
 //! Sessions are evicted by rules that need no clock, so all replicas evict the same ones. An ID is
 //! never reused, so a retry in an evicted session is refused instead of being applied again.
+
+mod client;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,15 +11,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::client::{ClientSession, Ticket};
+
 /// Beyond this, the least recently used session is evicted.
 const SESSIONS_MAX: usize = 16_384;
 /// Beyond this, the session with the most unacknowledged response bytes is evicted.
 const BYTES_MAX: usize = 64 << 20;
 const RESPONSE_OVERHEAD_BYTES: usize = 64;
 
+/// The open sessions, which are part of the replicated state.
 #[derive(Clone, Default, Hash, Debug, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<u128, Session>")]
-pub(crate) struct Sessions {
+pub struct Sessions {
     open: BTreeMap<u128, Session>,
     #[serde(skip)]
     bytes: usize,
@@ -34,15 +39,20 @@ struct Session {
     responses: BTreeMap<u64, Bytes>,
 }
 
+/// What a session knows of a command.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Lookup {
+pub enum Lookup {
+    /// It has not been applied.
     New,
+    /// It has been applied, with this response.
     Applied(Bytes),
+    /// The session is gone, or the client has acknowledged the response.
     Expired,
 }
 
 impl Sessions {
-    pub(crate) fn open(&mut self, nonce: u64, index: u64) -> u128 {
+    /// Opens a session with the write at `index`, and returns its ID.
+    pub fn open(&mut self, nonce: u64, index: u64) -> u128 {
         if self.open.len() >= SESSIONS_MAX
             && let Some(&(_, Reverse(id))) = self.by_use.first()
         {
@@ -56,12 +66,13 @@ impl Sessions {
     }
 
     /// Returns the nonce and the index of the write that opened a session.
-    pub(crate) fn origin(id: u128) -> (u64, u64) {
+    pub fn origin(id: u128) -> (u64, u64) {
         let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or(0);
         (half(id >> 64), half(id))
     }
 
-    pub(crate) fn look_up(&mut self, id: u128, seq: u64, ack_below: u64, index: u64) -> Lookup {
+    /// Forgets the responses below `ack_below`, and looks up the command `seq` of the write at `index`.
+    pub fn look_up(&mut self, id: u128, seq: u64, ack_below: u64, index: u64) -> Lookup {
         let Some(session) = self.open.get_mut(&id) else {
             return Lookup::Expired;
         };
@@ -83,7 +94,7 @@ impl Sessions {
     }
 
     /// Stores the response to a command that was [`Lookup::New`].
-    pub(crate) fn record(&mut self, id: u128, seq: u64, response: Bytes) {
+    pub fn record(&mut self, id: u128, seq: u64, response: Bytes) {
         if let Some(session) = self.open.get_mut(&id) {
             self.bytes += cost(&response);
             session.responses.insert(seq, response);
@@ -97,7 +108,7 @@ impl Sessions {
 
     /// Returns whether these sessions can be a later state of `earlier`. They cannot if a session's
     /// latest write is older here, or if a session is missing although eviction is unlikely.
-    pub(crate) fn may_follow(&self, earlier: &Sessions) -> bool {
+    pub fn may_follow(&self, earlier: &Sessions) -> bool {
         let may_have_evicted = self.open.len() >= SESSIONS_MAX / 2 || self.bytes >= BYTES_MAX / 2;
         earlier.open.iter().all(|(id, earlier)| {
             let session = self.open.get(id);

@@ -1,0 +1,94 @@
+//! The calls with which a member hands a request to its leader (`docs/spec/WIRE.md`, section 17).
+
+use aqueduct_rpc::msg::{Codec, Postcard};
+use serde::{Deserialize, Serialize};
+
+use super::entry::{Entry, Operation, Outcome, Payload, Stage};
+use super::error::RequestError;
+use super::state::State;
+use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions};
+
+/// Takes an [`Operation`], and returns a [`Reply`] of its [`Outcome`].
+pub(super) const PROPOSE: u16 = 0x0300;
+/// Takes the [`Stage`] that a read needs, and returns a [`Reply`] of the index to wait for.
+pub(super) const READ_INDEX: u16 = 0x0301;
+
+/// The size limit of a request, which fits the largest command.
+pub(super) const REQUEST_BYTES_MAX: usize = COMMAND_BYTES_MAX + 128;
+
+pub(super) type Reply<T> = Result<T, Rejection>;
+
+/// A [`RequestError`] as the forwarding node sees it.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Rejection {
+    Unavailable(String),
+    Unknown(String),
+    Invalid(String),
+    NotUpgraded(String),
+}
+
+impl From<RequestError> for Rejection {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Unavailable(why) => Rejection::Unavailable(why),
+            RequestError::Unknown(why) | RequestError::UnreadableResponse(why) => {
+                Rejection::Unknown(why)
+            }
+            RequestError::Invalid(why) => Rejection::Invalid(why),
+            RequestError::NotUpgraded(why) => Rejection::NotUpgraded(why),
+            RequestError::NotLeader(_) | RequestError::Stopped(_) => {
+                Rejection::Unavailable("the leader has stopped or changed".into())
+            }
+        }
+    }
+}
+
+impl From<Rejection> for RequestError {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Unavailable(why) => RequestError::Unavailable(why),
+            Rejection::Unknown(why) => RequestError::Unknown(why),
+            Rejection::Invalid(why) => RequestError::Invalid(why),
+            Rejection::NotUpgraded(why) => RequestError::NotUpgraded(why),
+        }
+    }
+}
+
+/// Decodes a request of [`PROPOSE`], and refuses one whose entry would stop this node.
+pub(super) fn parse_proposal(versions: &Versions, body: &[u8]) -> Result<Payload, RequestError> {
+    let invalid =
+        |why| RequestError::Invalid(format!("the leader cannot decode the command: {why}"));
+    let operation = Postcard.decode(body).map_err(invalid)?;
+    match &operation {
+        Operation::Open(_) => {}
+        Operation::Command(command) => {
+            let lacks = |_| RequestError::NotUpgraded("the leader runs an earlier version".into());
+            let version = versions.get(command.version).map_err(lacks)?;
+            (version.check_command)(&command.encoded).map_err(invalid)?;
+        }
+        Operation::Upgrade(_) => {
+            return Err(RequestError::Invalid("only the leader upgrades".into()));
+        }
+    }
+    Ok(Payload::V1(operation))
+}
+
+/// Applies each proposal that a leader would accept, for the fuzzer.
+///
+/// # Panics
+/// If such a proposal cannot be applied.
+pub fn apply_proposals<'a, S: StateMachine>(proposals: impl Iterator<Item = &'a [u8]>) {
+    let versions = Versions::of::<S>();
+    let (mut state, mut log_id) = (State::new(&versions), openraft::LogId::default());
+    for body in proposals {
+        let _ = (
+            Postcard.decode::<Reply<Outcome>>(body),
+            Postcard.decode::<Stage>(body),
+        );
+        if let Ok(payload) = parse_proposal(&versions, body) {
+            log_id.index += 1;
+            let applied = state.apply(&versions, Entry { log_id, payload });
+            applied.expect("an accepted proposal can be applied");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! [`NodeService`], which serves Raft's calls and the requests that other members forward.
+
+use std::sync::Arc;
+
+use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, Service};
+use aqueduct_rpc::msg::{Codec, CodecError, Postcard, Status, code};
+use bytes::Bytes;
+use serde::Serialize;
+use tokio::sync::Semaphore;
+
+use super::entry::Outcome;
+use super::error::RequestError;
+use super::leading::Leading;
+use super::protocol::{PROPOSE, READ_INDEX, REQUEST_BYTES_MAX, Rejection, parse_proposal};
+use super::store::Types;
+use crate::server::RaftService;
+
+/// The most handlers. Those beyond [`FORWARDED_MAX`] are left for Raft.
+pub(super) const HANDLERS_MAX: usize = FORWARDED_MAX + 128;
+/// The most forwarded requests that are served at once. Further ones are refused, and repeated.
+const FORWARDED_MAX: usize = 1_024;
+/// The most requests over 64 KiB that are held in memory. Further ones wait under flow control.
+const LARGE_REQUESTS_MAX: usize = 8;
+
+pub(super) struct NodeService {
+    leading: Arc<Leading>,
+    raft: RaftService<Types>,
+    forwarded: Semaphore,
+    large_requests: Semaphore,
+}
+
+impl Service for NodeService {
+    async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
+        if RaftService::<Types>::handles(cx.method) {
+            return self.raft.call(cx, body).await;
+        }
+        self.raft.check_key(&cx)?;
+        let full = |_| Status::refused(code::OVERLOADED, "too many forwarded requests");
+        let _permit = self.forwarded.try_acquire().map_err(full)?;
+        tokio::select! {
+            response = self.dispatch(&cx, body) => response.map(Reply::Whole),
+            () = cx.cancelled() => Err(Status::new(code::DEADLINE, "the call was cancelled")),
+            () = tokio::time::sleep(self.leading.timeout) => Err(Status::new(code::DEADLINE, "it timed out")),
+        }
+    }
+}
+
+impl NodeService {
+    pub(super) fn new(leading: Arc<Leading>) -> Self {
+        NodeService {
+            raft: leading.local.net.service(leading.local.raft.clone()),
+            leading,
+            forwarded: Semaphore::new(FORWARDED_MAX),
+            large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
+        }
+    }
+
+    async fn dispatch(&self, cx: &CallCx, body: BodyReader) -> Result<Bytes, Status> {
+        // The semaphore is never closed.
+        let _permit = match body.is_buffered() {
+            true => None,
+            false => self.large_requests.acquire().await.ok(),
+        };
+        let body = body.read_whole(REQUEST_BYTES_MAX).await;
+        let body = body.map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))?;
+        match cx.method {
+            PROPOSE => reply(self.propose(body).await),
+            READ_INDEX => {
+                let needs = Postcard.decode(&body).map_err(CodecError::refuse)?;
+                reply(self.leading.read_index(needs).await)
+            }
+            _ => Err(Status::refused(code::UNKNOWN_METHOD, "no such method")),
+        }
+    }
+
+    async fn propose(&self, body: Bytes) -> Result<Outcome, RequestError> {
+        let store = self.leading.store.clone();
+        // This runs the application's code, which must not delay heartbeats.
+        let parsed =
+            tokio::task::spawn_blocking(move || parse_proposal(&store.format.versions, &body));
+        let parsed = parsed
+            .await
+            .map_err(|it| RequestError::Invalid(it.to_string()));
+        self.leading.propose(parsed??).await
+    }
+}
+
+fn reply<T: Serialize>(result: Result<T, RequestError>) -> Result<Bytes, Status> {
+    Ok(Postcard.encode(&result.map_err(Rejection::from))?)
+}

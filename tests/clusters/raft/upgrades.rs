@@ -1,0 +1,228 @@
+//! Rolling upgrades of the state machine, and from a release without sessions.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use aqueduct::tokio::Endpoint;
+use aqueduct_raft::{
+    NodeConfig, PeerIdentity, RaftNet, RaftNode, RaftProfile, RedbLog, RequestError, StateMachine,
+};
+use openraft::{BasicNode, Raft};
+use tokio::sync::watch;
+
+use super::machine::Machine;
+use super::stored::tally::{Command, Query, Reply, Tally, first};
+use super::types::addresses;
+use crate::kv::cluster::{STEP_TIMEOUT, run, until};
+
+fn config(id: u64, members: &[(u64, String)], parent: &Path) -> NodeConfig {
+    let mut config = NodeConfig::new(id, members.to_vec(), parent.join(id.to_string()));
+    config.timeout = STEP_TIMEOUT;
+    config
+}
+
+/// Repeats a call until the leader has noticed that all members are upgraded.
+pub(super) async fn once_upgraded<T, F>(call: impl Fn() -> F) -> T
+where
+    F: Future<Output = Result<T, RequestError>>,
+{
+    loop {
+        match call().await {
+            Err(RequestError::NotUpgraded(_)) => {
+                tokio::time::sleep(Duration::from_millis(20)).await
+            }
+            result => return result.unwrap(),
+        }
+    }
+}
+
+/// Waits until a call fails because this node holds the cluster back in this way.
+async fn until_held_back<T, F>(why: &str, call: impl Fn() -> F)
+where
+    F: Future<Output = Result<T, RequestError>>,
+{
+    loop {
+        match call().await.map(drop) {
+            Err(RequestError::NotUpgraded(found)) if found.contains(why) => return,
+            Err(RequestError::NotUpgraded(_)) => {
+                tokio::time::sleep(Duration::from_millis(20)).await
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// Adds 1 again and again until `stop` is dropped, and counts each addition in `added`.
+async fn add<S: StateMachine>(
+    node: RaftNode<S>,
+    one: S::Command,
+    added: Arc<AtomicU64>,
+    stop: watch::Receiver<()>,
+) -> RaftNode<S> {
+    while stop.has_changed().is_ok() {
+        once_upgraded(|| node.submit(&one)).await;
+        added.fetch_add(1, SeqCst);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    node
+}
+
+#[test]
+fn an_unplanned_upgrade_of_state_and_commands_rolls_out_under_writes() {
+    run(async {
+        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(3));
+        let config = |id| {
+            let mut config = config(id, &members, parent.path());
+            config.snapshot_after = 10;
+            config
+        };
+        let added = Arc::new(AtomicU64::new(0));
+        let progress = || {
+            let (added, wanted) = (added.clone(), added.load(SeqCst) + 12);
+            until(move || added.load(SeqCst) >= wanted)
+        };
+        let (mut old, mut new, (stop_new, stopping)) = (Vec::new(), Vec::new(), watch::channel(()));
+        for id in 1..=3 {
+            let node = RaftNode::<first::Tally>::start(config(id)).await.unwrap();
+            let (stop, stopping) = watch::channel(());
+            old.push((
+                id,
+                stop,
+                tokio::spawn(add(node, 1, added.clone(), stopping)),
+            ));
+        }
+        let reset = Command::Reset;
+        for (id, stop, adding) in old {
+            progress().await;
+            drop(stop);
+            adding.await.unwrap().shutdown().await.unwrap();
+            let node = RaftNode::<Tally>::start(config(id)).await.unwrap();
+            if id < 3 {
+                until_held_back("runs version 0", || node.submit(&reset)).await;
+                until_held_back("runs version 0", || node.read(&Query::Additions)).await;
+                let before = added.load(SeqCst);
+                assert!(node.read(&Query::Sum).await.unwrap() >= before as i64);
+                assert_eq!(node.status().unwrap().version, 0);
+            }
+            let adding = add(node, Command::Add(1), added.clone(), stopping.clone());
+            new.push(tokio::spawn(adding));
+        }
+        progress().await;
+        drop(stop_new);
+        let mut nodes = Vec::new();
+        for adding in new {
+            nodes.push(adding.await.unwrap());
+        }
+        let sum = added.load(SeqCst) as i64 - 1_000;
+        let subtract = Command::Add(-1_000);
+        assert_eq!(
+            once_upgraded(|| nodes[0].submit(&subtract)).await,
+            Reply::Sum(sum)
+        );
+        // The field counts from the upgrade, so all nodes must have converted at the same entry.
+        let additions = nodes[0].read(&Query::Additions).await.unwrap();
+        for node in &nodes {
+            assert_eq!(node.read(&Query::Sum).await, Ok(sum));
+            assert_eq!(node.read(&Query::Additions).await, Ok(additions));
+            assert_eq!(node.status().unwrap().version, 1);
+        }
+
+        nodes.pop().unwrap().shutdown().await.unwrap();
+        let error = RaftNode::<first::Tally>::start(config(3))
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains("has version 1"), "{error}");
+        let mut joining = members.clone();
+        joining.push((4, addresses(1).remove(0).1));
+        let late = self::config(4, &joining, parent.path());
+        let late = RaftNode::<first::Tally>::start(late).await.unwrap();
+        let names_cause = |it: &RaftNode<Tally>| {
+            let problem = it.status().unwrap().problems.remove(&4);
+            problem.is_some_and(|it| it.contains("runs version 0"))
+        };
+        for node in nodes.iter().cycle() {
+            if node.add_learner(4, &joining[3].1).await.is_ok() {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        until(|| nodes.iter().any(names_cause)).await;
+        assert_eq!(late.status().unwrap().applied_index, 0);
+    });
+}
+
+#[test]
+fn a_new_cluster_reaches_the_newest_version_without_an_absent_member() {
+    run(async {
+        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(3));
+        let start = |id| RaftNode::<Tally>::start(config(id, &members, parent.path()));
+        let nodes = [start(1).await.unwrap(), start(2).await.unwrap()];
+        assert_eq!(nodes[1].read(&Query::Additions).await, Ok(0));
+        assert_eq!(nodes[1].submit(&Command::Add(-1)).await, Ok(Reply::Sum(-1)));
+    });
+}
+
+/// Node 1 stands in for a release without sessions: it has openraft's own entries, which hold a
+/// string, and serves only Raft's calls. A command below 128 is encoded like one such character.
+#[test]
+fn a_member_of_an_earlier_release_gets_only_what_it_can_read() {
+    run(async {
+        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(3));
+        let start = |id| RaftNode::<first::Tally>::start(config(id, &members, parent.path()));
+        let nodes = [start(2).await.unwrap(), start(3).await.unwrap()];
+        let cluster = u128::from(crc32c::crc32c(first::Tally::NAME.as_bytes())) << 64;
+        let me = PeerIdentity::of(cluster, &1_u64).unwrap();
+        std::fs::create_dir(parent.path().join("1")).unwrap();
+        let log = RedbLog::open(parent.path().join("1/log.redb"), &me).unwrap();
+        let endpoint = Endpoint::bind(&members[0].1).await.unwrap();
+        let listener = endpoint.listen().unwrap();
+        let net = RaftNet::builder(endpoint, me).log(&log).build().unwrap();
+        let (settings, machine) = (
+            RaftProfile::lan().config("old").unwrap(),
+            Machine::default(),
+        );
+        let raft = Raft::new(1, Arc::new(settings), net.clone(), log, machine.clone());
+        let raft = raft.await.unwrap();
+        let server = net.serve(listener, raft.clone());
+        let voters = members.iter().map(|(id, it)| (*id, BasicNode::new(it)));
+        net.initialize(&raft, BTreeMap::from_iter(voters))
+            .await
+            .unwrap();
+
+        let why = "node 1 runs an earlier release";
+        until_held_back(why, || nodes[0].submit(&1)).await;
+        let read = nodes[0].read(&()).await;
+        assert!(
+            matches!(read, Err(RequestError::NotLeader(_)) | Ok(0)),
+            "{read:?}"
+        );
+        while raft.current_leader().await.is_none_or(|id| id == 1) {
+            net.hand_over(&raft).await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        for node in &nodes {
+            until_held_back(why, || node.submit(&1)).await;
+        }
+        for node in nodes.iter().cycle() {
+            match node.write(&65).await {
+                Err(error) if !error.maybe_applied() => {
+                    tokio::time::sleep(Duration::from_millis(20)).await
+                }
+                _ => break,
+            }
+        }
+        until(|| machine.holds(&["A".into()])).await;
+        for node in &nodes {
+            assert_eq!(node.read(&()).await, Ok(65));
+        }
+
+        raft.shutdown().await.unwrap();
+        drop((raft, net, server));
+        until_held_back("node 1", || nodes[0].submit(&1)).await;
+        let upgraded = start(1).await.unwrap();
+        assert_eq!(once_upgraded(|| upgraded.submit(&1)).await, 66);
+    });
+}
