@@ -1,11 +1,11 @@
-//! Parses a backup file, and a `RaftNode`'s snapshot. Any accepted state must survive a round trip.
+//! Parses both kinds of backup, and a `RaftNode`'s snapshot. Any accepted state must survive a round trip.
 
 #![no_main]
 
 use aqueduct::chain::Store;
 use aqueduct::kv::internal::{read_snapshot, write_snapshot};
 use aqueduct::kv::{Limits, read_backup};
-use aqueduct::raft::internal::recode_snapshot;
+use aqueduct::raft::internal::{recode_backup, recode_snapshot};
 
 const HEADER_BYTES: usize = 26;
 
@@ -28,6 +28,9 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     }
     let limits = Limits::default();
     for mut file in [bytes, &corrected] {
+        if let Ok(backup) = recode_backup::<Store>(file) {
+            recode_backup::<Store>(&backup).expect("it is valid");
+        }
         if let Ok(backup) = read_backup(&mut file, &limits) {
             let mut snapshot = Vec::new();
             write_snapshot(&backup.state, &mut snapshot).expect("writing to memory succeeds");

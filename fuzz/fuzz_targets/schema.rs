@@ -11,7 +11,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     };
     static OURS: std::sync::LazyLock<Schema> =
         std::sync::LazyLock::new(Schema::of::<Store, <Store as StateMachine>::Command, ()>);
-    let (state, commands) = (Some(0), 0);
+    let (state, commands) = (Some(0), Some(0));
     for ours in [&*OURS, &theirs] {
         let _ = ours.check_member(&theirs);
         if let Ok(merged) = ours.adopt(Some(bytes), InUse { state, commands }) {

@@ -490,7 +490,7 @@ fn open_files<S: StateMachine>(
         return Err(damaged(directory, LOG, "it is missing or empty"));
     }
     let log = open_log(directory, me)?;
-    let (state, commands) = (has_snapshot.then_some(0), 0);
+    let (state, commands) = (has_snapshot.then_some(0), Some(0));
     let schema = schema.adopt(log.schema().as_deref(), InUse { state, commands });
     let schema = schema.map_err(|why| wrong(directory, why))?;
     for name in [UNFINISHED, INCOMING] {

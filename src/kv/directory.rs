@@ -2,18 +2,14 @@
 
 use std::io;
 
-use aqueduct_raft::internal::{CURRENT, make_private, trust_entries};
+use aqueduct_raft::internal::{
+    CURRENT, LOG, SAVED, STATE, UNFINISHED, make_private, trust_entries,
+};
 use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
 
 use super::config::{NodeConfig, NodeError};
 use super::machine::{KvStore, KvTypes};
 
-pub(super) const LOG: &str = "log.redb";
-pub(super) const STATE: &str = "state";
-/// A marker file that exists while a restore writes the other files.
-pub(super) const UNFINISHED: &str = "restore.unfinished";
-/// The temporary backup that lets an interrupted recovery be repeated.
-pub(super) const SAVED: &str = "recovery.backup";
 const FILES: [&str; 6] = [LOG, "log.redb.receipt", STATE, "state.redb", CURRENT, SAVED];
 
 pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), NodeError> {

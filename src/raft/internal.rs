@@ -5,6 +5,9 @@ use openraft::RaftTypeConfig;
 use crate::RedbLog;
 #[cfg(fuzzing)]
 pub use crate::admission::check_admission;
+pub use crate::backup::{
+    BACKUP_VERSION, Draft, HeaderError, Magic, backup_header, read_backup_header,
+};
 pub use crate::durable::{
     DiskFailure, OpenDatabase, begin_database, create_directory, is_damage, retry_while_busy,
     sync_name,
@@ -15,8 +18,12 @@ pub use crate::local::{
     StartError, Term, Unserved,
 };
 pub use crate::net::{Errand, Link};
-pub use crate::node::{apply_proposals, recode_snapshot, start_on};
+pub use crate::node::{apply_proposals, recode_backup, recode_snapshot, start_on};
 pub use crate::private::{make_private, private_file};
+pub use crate::restore::{
+    LOG, Probe, Restorable, RestoreError, SAVED, STATE, Source, Survivor, UNFINISHED,
+    create_snapshot, probe, recover, restore,
+};
 pub use crate::schema::{InUse, Schema};
 pub use crate::sessions::{ClientSession, Lookup, Sessions, Ticket};
 pub use crate::snapshots::{CURRENT, SnapshotDir, TempFile, Transfer, is_intact};

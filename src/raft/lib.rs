@@ -21,6 +21,7 @@
 )]
 
 mod admission;
+mod backup;
 mod durable;
 mod elections;
 mod gate;
@@ -43,6 +44,7 @@ mod private;
 mod profile;
 mod reads;
 mod refusal;
+mod restore;
 mod schema;
 mod server;
 mod sessions;
@@ -57,8 +59,9 @@ pub use local::Leader;
 pub use log::{CorruptionLocation, LogConfig, OpenError, RedbLog};
 pub use machine::{Previous, StateMachine, Upgrade};
 pub use net::{ClassHealth, NodeAddr, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
-pub use node::{NodeConfig, NodeError, NodeStatus, RaftNode, RequestError};
+pub use node::{NodeConfig, NodeError, NodeStatus, RaftNode, RequestError, RestoreError};
 pub use profile::RaftProfile;
 pub use reads::{ReadBatcher, ReadError};
 pub use refusal::{Refusal, RefusalCause};
+pub use restore::Restored;
 pub use server::{RaftServer, RaftService};

@@ -1,5 +1,6 @@
 //! [`RaftNode`], which replicates the application's state machine.
 
+mod backup;
 mod config;
 mod directory;
 mod entry;
@@ -8,6 +9,7 @@ mod format;
 mod leading;
 mod program;
 mod protocol;
+mod recovery;
 mod running;
 mod runtime;
 mod service;
@@ -15,17 +17,20 @@ mod state;
 mod store;
 
 use std::any::Any;
-use std::fmt;
 use std::marker::PhantomData;
 use std::net::UdpSocket;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fmt, io};
 
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 
+pub use self::backup::recode_backup;
 pub use self::config::NodeConfig;
 pub use self::error::{NodeError, RequestError};
 pub use self::format::recode_snapshot;
 pub use self::protocol::apply_proposals;
+pub use self::recovery::RestoreError;
 pub use self::running::NodeStatus;
 use self::running::{Forms, Running, Written};
 use self::runtime::NodeRuntime;
@@ -33,6 +38,7 @@ use self::state::State;
 use crate::local::{Leader, Members};
 use crate::log::{LogConfig, RedbLog};
 use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions};
+use crate::restore::Restored;
 
 /// A member of a Raft cluster, with its copy of the state `S` in memory.
 ///
@@ -231,6 +237,70 @@ impl<S: StateMachine> RaftNode<S> {
     pub async fn set_address(&self, id: u64, address: &str) -> Result<(), RequestError> {
         let addr = address.to_owned();
         self.change(Members::SetAddress { id, addr }).await
+    }
+
+    /// Writes a backup with every write that completed before the call, and returns its last index.
+    /// Call it on any member.
+    ///
+    /// The file is synced before it appears at `path`. It replaces an earlier backup of the same cluster,
+    /// but no other file ([`io::ErrorKind::AlreadyExists`]). A restored cluster counts as another one.
+    /// On Unix, the file has mode 0600. The timeout does not limit the writing.
+    ///
+    /// # Errors
+    /// An error of the file system, or one that wraps the [`RequestError`] of a read.
+    ///
+    /// # Cancel safety
+    /// Cancelling leaves either the old file or the complete new one.
+    pub async fn backup(&self, path: impl AsRef<Path>) -> io::Result<u64> {
+        let running = self.running().map_err(io::Error::other)?;
+        running.backup(path.as_ref().into(), true).await
+    }
+
+    /// Like [`RaftNode::backup`], with this node's state, which may be stale. It needs no majority.
+    ///
+    /// # Errors
+    /// As [`RaftNode::backup`].
+    ///
+    /// # Cancel safety
+    /// As [`RaftNode::backup`].
+    pub async fn backup_local(&self, path: impl AsRef<Path>) -> io::Result<u64> {
+        let running = self.running().map_err(io::Error::other)?;
+        running.backup(path.as_ref().into(), false).await
+    }
+
+    /// Creates the directory of the first node of a new cluster from a backup. The cluster has the
+    /// `members` of `config`, whatever those of the old one were.
+    ///
+    /// Call it for the member with the lowest ID. The others start with empty directories, and copy the
+    /// state. Indexes continue from the Unix time in microseconds, so that none of the old cluster is
+    /// reused. This blocks the calling thread while it reads and writes files.
+    ///
+    /// # Errors
+    /// See [`RestoreError`]. The whole backup is verified before anything is written.
+    ///
+    /// # Cancel safety
+    /// A node refuses to start in a directory whose restore was interrupted. Repeat the call.
+    pub async fn restore(
+        backup: impl AsRef<Path>,
+        config: &NodeConfig,
+    ) -> Result<Restored, RestoreError> {
+        recovery::restore(backup.as_ref(), config, Versions::of::<S>()).await
+    }
+
+    /// Turns the directory of a stopped node into a new cluster, of which it is the only member.
+    ///
+    /// Use it only when a majority has lost its data for good. It keeps every entry in this node's log,
+    /// but **loses acknowledged writes that this node never received**. This blocks the calling thread
+    /// while it reads and writes files.
+    ///
+    /// # Errors
+    /// See [`RestoreError`]. Leave the other survivors running: this asks them whether recovery is
+    /// needed, and whether one of them has newer data. Each other member must answer or be in `lost`.
+    ///
+    /// # Cancel safety
+    /// A node refuses to start in a directory whose recovery was interrupted. Repeat the call.
+    pub async fn recover(config: &NodeConfig, lost: &[u64]) -> Result<Restored, RestoreError> {
+        recovery::recover(config, lost, Versions::of::<S>()).await
     }
 
     /// Waits until the node stops, and returns the cause.

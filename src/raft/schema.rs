@@ -40,8 +40,8 @@ struct Types {
 pub struct InUse {
     /// The version of the snapshot, if there is one.
     pub state: Option<usize>,
-    /// The newest version that a command may have.
-    pub commands: usize,
+    /// The newest version that a command may have, if there is a log.
+    pub commands: Option<usize>,
 }
 
 impl Schema {
@@ -101,7 +101,7 @@ impl Schema {
             if in_use.state == Some(version) {
                 ours.state = merge(&ours.state, &theirs.state).map_err(misread)?;
             }
-            if version <= in_use.commands {
+            if Some(version) <= in_use.commands {
                 ours.command = merge(&ours.command, &theirs.command).map_err(misread)?;
             }
         }

@@ -6,6 +6,7 @@
     reason = "the error types are defined by openraft"
 )]
 
+mod backups;
 mod cluster;
 mod conformance;
 mod disk;

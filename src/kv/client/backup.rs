@@ -4,12 +4,13 @@ use std::io::{self, Seek};
 use std::path::Path;
 use std::time::Duration;
 
+use aqueduct_raft::internal::Draft;
 use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::{CallOptions, Codec, Postcard, RpcError};
 use tokio::io::AsyncWriteExt;
 
 use super::{KvClient, KvError};
-use crate::backup::Draft;
+use crate::backup::{MAGIC, origin, verify};
 use crate::protocol::{BACKUP, Consistency, NOT_ADMINISTRATOR};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -37,20 +38,28 @@ impl KvClient {
     ) -> io::Result<u64> {
         let (router, clock) = (&self.shared.router, TaskClock::start());
         let end = clock.now() + router.timeout();
-        let mut draft = Draft::create(path.as_ref())?;
+        let mut draft = Draft::create(path.as_ref(), MAGIC)?;
         let (mut tried, mut why) = (0, Vec::new());
         for address in router.addresses().iter().cycle() {
             tried += 1;
             let mut result = self.download(address, &mut draft, consistency).await?;
             if result.is_ok() {
-                let verify = move || (draft.verify().map_err(|error| error.to_string()), draft);
+                let verify = move || {
+                    (
+                        verify(&draft.file).map_err(|error| error.to_string()),
+                        draft,
+                    )
+                };
                 let verified;
                 (verified, draft) = tokio::task::spawn_blocking(verify).await?;
                 match verified {
                     Ok(0) => result = Err("the node has no data yet".into()),
                     Ok(revision) => {
-                        let publish =
-                            move || draft.check_is_successor().and_then(|()| draft.publish());
+                        let publish = move || {
+                            draft
+                                .check_is_successor(origin)
+                                .and_then(|()| draft.publish())
+                        };
                         tokio::task::spawn_blocking(publish).await??;
                         return Ok(revision);
                     }

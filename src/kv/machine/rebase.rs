@@ -1,8 +1,8 @@
 //! Prepares a state to become the first snapshot of a new cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use openraft::{BasicNode, CommittedLeaderId, Entry, LogId, Membership, StoredMembership};
+use openraft::{BasicNode, Entry, StoredMembership};
 
 use super::{Current, Engine, KvStore, KvTypes};
 use crate::disk::StoreError;
@@ -33,28 +33,17 @@ pub(crate) fn members_of(state: &StateMachine) -> Result<BTreeMap<u64, String>, 
         .collect())
 }
 
-/// Makes the log position `at` the state's last applied entry and sets new voters, as if `leader`
-/// had written that entry.
+/// Makes the entry that set `membership` the state's last applied one.
 ///
 /// This ends all sessions, so that their clients learn that the history has changed.
 pub(crate) fn rebase(
     state: &mut StateMachine,
-    at: Position,
-    leader: u64,
-    voters: &BTreeMap<u64, String>,
-) -> Result<LogId<u64>, StoreError> {
-    let id = LogId::new(CommittedLeaderId::new(at.term, leader), at.index);
-    let nodes = voters
-        .iter()
-        .map(|(id, address)| (*id, BasicNode::new(address)));
-    let ids: BTreeSet<_> = voters.keys().copied().collect();
-    let membership = Membership::new(vec![ids], nodes.collect::<BTreeMap<_, _>>());
-    let engine = Engine {
-        last: Some(id),
-        membership: StoredMembership::new(Some(id), membership),
-    };
-    state.skip(at);
-    state.set_engine(engine.write()?);
+    membership: StoredMembership<u64, BasicNode>,
+) -> Result<(), StoreError> {
+    let last = *membership.log_id();
+    let (term, index) = last.map_or((0, 0), |id| (id.leader_id.term, id.index));
+    state.skip(Position { index, term });
+    state.set_engine(Engine { last, membership }.write()?);
     *state.parts_mut().1 = Sessions::default();
-    Ok(id)
+    Ok(())
 }

@@ -13,17 +13,17 @@ use super::entry::{Operation, Payload};
 use super::error::NodeError;
 use super::format::Format;
 use super::state::State;
-use super::store::{STATE, Store, Types, read};
+use super::store::{Store, Types, read};
 use crate::durable::{create_directory, retry_while_busy, sync_name};
 use crate::identity::PeerIdentity;
 use crate::local::StartError;
 use crate::log::{OpenError, RedbLog};
 use crate::machine::Versions;
 use crate::private::make_private;
+use crate::restore::{LOG, SAVED, STATE, UNFINISHED};
 use crate::schema::{InUse, Schema};
 use crate::snapshots::{CURRENT, SnapshotDir};
 
-const LOG: &str = "log.redb";
 const RECEIPT: &str = "log.redb.receipt";
 
 /// An open directory.
@@ -57,7 +57,7 @@ pub(super) async fn open(
         .await
         .map_err(NodeError::failed)?
         .map_err(unusable)?;
-    let is_own = |name: &str| [LOG, RECEIPT, STATE, CURRENT].contains(&name);
+    let is_own = |name: &str| [LOG, RECEIPT, STATE, CURRENT, SAVED].contains(&name);
     make_private(&config.directory, is_own);
     Ok(opened)
 }
@@ -102,8 +102,9 @@ fn load(
     let head = head.map_err(in_snapshot)?;
 
     let state = head.as_ref().map(|it| it.stage.version());
-    let commands = logged.max(state.unwrap_or(0));
-    format.versions.get(commands)?;
+    let newest = logged.max(state.unwrap_or(0));
+    format.versions.get(newest)?;
+    let commands = Some(newest);
     let schema = schema.adopt(log.schema().as_deref(), InUse { state, commands })?;
     let state = head.map_or_else(|| Ok(State::new(&format.versions)), |it| format.decode(it));
     let state = (state.map_err(in_snapshot)?, bytes.map_or(0, |it| it.len()));
@@ -139,6 +140,9 @@ async fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>,
 }
 
 fn open_log_once(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, OpenError> {
+    if directory.join(UNFINISHED).try_exists()? {
+        return Err(io::Error::other("a restore or a recovery was interrupted; repeat it").into());
+    }
     create_directory(directory)?;
     let path = directory.join(LOG);
     let has_log = path.metadata().is_ok_and(|it| it.len() > 0);

@@ -9,10 +9,12 @@
 
 use std::io::{self, Write};
 
+use serde::Serialize;
+
 use super::entry::Stage;
 use super::state::{Applied, State};
 use crate::leader_mode::check_applied;
-use crate::machine::{StateMachine, Versions};
+use crate::machine::{Machine, StateMachine, Versions};
 use crate::sessions::Sessions;
 
 const MAGIC: [u8; 4] = *b"AQRS";
@@ -37,32 +39,20 @@ pub(super) struct Head<'a> {
 
 impl Format {
     /// Writes a snapshot, unless it could not be read back.
-    pub(super) fn write(&self, state: State, mut to: impl Write) -> io::Result<()> {
+    pub(super) fn write(&self, state: State, to: impl Write) -> io::Result<()> {
         let origin = (self.cluster, state.applied);
-        let head = match state.stage {
-            Stage::Bare => postcard::to_stdvec(&(MAGIC, BARE, origin)),
+        match state.stage {
+            Stage::Bare => write_sealed(&(MAGIC, BARE, origin), state.machine, to),
             Stage::Version(version) => {
-                postcard::to_stdvec(&(MAGIC, WITH_SESSIONS, origin, version, state.sessions))
+                let head = (MAGIC, WITH_SESSIONS, origin, version, state.sessions);
+                write_sealed(&head, state.machine, to)
             }
-        };
-        let (head, body) = (
-            head.map_err(invalid)?,
-            state.machine.encode().map_err(invalid)?,
-        );
-        let checksum = crc32c::crc32c_append(crc32c::crc32c(&head), &body);
-        to.write_all(&head)?;
-        to.write_all(&body)?;
-        to.write_all(&checksum.to_be_bytes())
+        }
     }
 
     /// Verifies a whole snapshot's checksum, and decodes its start.
     pub(super) fn verify<'a>(&self, bytes: &'a [u8]) -> io::Result<Head<'a>> {
-        match bytes.split_last_chunk() {
-            Some((content, sum)) if crc32c::crc32c(content).to_be_bytes() == *sum => {
-                self.head(content)
-            }
-            _ => Err(invalid("its checksum is wrong")),
-        }
+        self.head(unsealed(bytes)?)
     }
 
     /// Decodes the rest of a verified snapshot.
@@ -110,6 +100,28 @@ impl Format {
             stage,
             rest,
         })
+    }
+}
+
+/// Writes a head, a state and their checksum, unless the state could not be read back.
+pub(super) fn write_sealed(
+    head: &impl Serialize,
+    machine: Box<dyn Machine>,
+    mut to: impl Write,
+) -> io::Result<()> {
+    let head = postcard::to_stdvec(head).map_err(invalid)?;
+    let body = machine.encode().map_err(invalid)?;
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(&head), &body);
+    to.write_all(&head)?;
+    to.write_all(&body)?;
+    to.write_all(&checksum.to_be_bytes())
+}
+
+/// Verifies and removes the checksum that ends the bytes.
+pub(super) fn unsealed(bytes: &[u8]) -> io::Result<&[u8]> {
+    match bytes.split_last_chunk() {
+        Some((content, sum)) if crc32c::crc32c(content).to_be_bytes() == *sum => Ok(content),
+        _ => Err(invalid("its checksum is wrong")),
     }
 }
 

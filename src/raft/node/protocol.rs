@@ -12,6 +12,8 @@ use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions};
 pub(super) const PROPOSE: u16 = 0x0300;
 /// Takes the [`Stage`] that a read needs, and returns a [`Reply`] of the index to wait for.
 pub(super) const READ_INDEX: u16 = 0x0301;
+/// Takes nothing, and returns a [`Survivor`](crate::restore::Survivor). Any node serves it.
+pub(super) const STATUS: u16 = 0x0302;
 
 /// The size limit of a request, which fits the largest command.
 pub(super) const REQUEST_BYTES_MAX: usize = COMMAND_BYTES_MAX + 128;

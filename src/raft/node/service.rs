@@ -11,8 +11,9 @@ use tokio::sync::Semaphore;
 use super::entry::Outcome;
 use super::error::RequestError;
 use super::leading::Leading;
-use super::protocol::{PROPOSE, READ_INDEX, REQUEST_BYTES_MAX, Rejection, parse_proposal};
+use super::protocol::{PROPOSE, READ_INDEX, REQUEST_BYTES_MAX, Rejection, STATUS, parse_proposal};
 use super::store::Types;
+use crate::restore::Survivor;
 use crate::server::RaftService;
 
 /// The most handlers. Those beyond [`FORWARDED_MAX`] are left for Raft.
@@ -69,7 +70,19 @@ impl NodeService {
                 let needs = Postcard.decode(&body).map_err(CodecError::refuse)?;
                 reply(self.leading.read_index(needs).await)
             }
+            STATUS => Ok(Postcard.encode(&self.status())?),
             _ => Err(Status::refused(code::UNKNOWN_METHOD, "no such method")),
+        }
+    }
+
+    fn status(&self) -> Survivor {
+        let local = &self.leading.local;
+        let last = local.raft.data_metrics().borrow().last_log;
+        Survivor {
+            id: local.id,
+            founding_id: local.net.founding_id(),
+            is_leading: local.check_leading().is_ok(),
+            last: last.map_or((0, 0), |id| (id.leader_id.term, id.index)),
         }
     }
 

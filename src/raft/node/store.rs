@@ -25,9 +25,6 @@ use crate::log::RedbLog;
 use crate::snapshots::{SnapshotDir, TempFile, Transfer};
 use crate::wire::META_BYTES_MAX;
 
-/// The directory of the snapshot files, within the node's.
-pub(super) const STATE: &str = "state";
-
 openraft::declare_raft_types!(pub(super) Types: D = Payload, R = entry::Outcome, Entry = Entry, SnapshotData = Transfer<State>);
 
 impl BasicTypes for Types {}
@@ -104,7 +101,8 @@ impl Store {
         }
     }
 
-    fn copy(&self) -> io::Result<State> {
+    /// Copies the state. This blocks.
+    pub(super) fn copy(&self) -> io::Result<State> {
         self.state.blocking_lock().clone().ok_or_else(has_failed)
     }
 

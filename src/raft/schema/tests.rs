@@ -107,7 +107,7 @@ fn a_change_is_found_behind_recursive_nested_and_validating_types() {
 
 #[test]
 fn the_stored_schema_remembers_a_variant_across_a_rollback() {
-    let (state, commands) = (None, 0);
+    let (state, commands) = (None, Some(0));
     let adopt = |schema: Schema, stored| schema.adopt(stored, InUse { state, commands });
     let stored = adopt(Schema::of::<u64, appended::C, ()>(), None).unwrap();
     // Without a snapshot, the state may change.

@@ -34,6 +34,7 @@ async fn serve_unless(is_stuck: fn(&[u8]) -> bool, script: fn(&CallCx, &[u8]) ->
     let address = listener.local_addr().unwrap().to_string();
     let hello = Hello {
         cluster: CLUSTER,
+        node: Postcard.encode(&1_u64).unwrap(),
         wire: wire_version::<u64>(),
         ..Hello::default()
     };

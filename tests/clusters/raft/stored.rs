@@ -9,6 +9,7 @@ use aqueduct_clusters::archive::{Archive, OTHER_BUILDS, RELEASES};
 use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError};
 
 use self::notes::{EARLY, Note, Notes, commands};
+use self::tally::{Command, Query, Reply, Tally, first};
 use crate::kv::cluster::{STEP_TIMEOUT, run, until};
 
 /// Another type under the name of [`Notes`].
@@ -68,6 +69,38 @@ fn released_raft_node_opens_with_all_data() {
             assert!(error.to_string().contains("would misread"), "{error}");
         });
     }
+}
+
+/// The archives of `create_tally.sh`, from builds with and without `single-term-leader`.
+const TALLIES: [[&str; 2]; 1] = [["snapshot-2", "snapshot-2-several-leaders"]];
+
+#[test]
+fn upgraded_raft_node_opens_and_its_backup_restores_in_any_build() {
+    let own = usize::from(!cfg!(feature = "single-term-leader"));
+    let config = |directory| NodeConfig::new(1, [(1, "127.0.0.1:0")], directory);
+    run(async move {
+        for builds in TALLIES {
+            let archive = Archive::unpack(builds[own], "tally");
+            let snapshot = std::fs::read(archive.path("1/state/current.snap")).unwrap();
+            assert!(snapshot.starts_with(b"AQRS\x02"));
+            let earlier = RaftNode::<first::Tally>::start(config(archive.path(1))).await;
+            assert!(earlier.unwrap_err().to_string().contains("has version 1"));
+            let node = RaftNode::<Tally>::start(config(archive.path(1)))
+                .await
+                .unwrap();
+            assert_eq!(node.submit(&Command::Add(-3)).await, Ok(Reply::Sum(34)));
+            assert_eq!(node.read(&Query::Additions).await, Ok(3));
+            for build in builds {
+                let archive = Archive::unpack(build, "tally");
+                let config = config(archive.path("new"));
+                RaftNode::<Tally>::restore(archive.path("backup"), &config)
+                    .await
+                    .unwrap();
+                let node = RaftNode::<Tally>::start(config).await.unwrap();
+                assert_eq!(node.read(&Query::Sum).await, Ok(39));
+            }
+        }
+    });
 }
 
 #[test]

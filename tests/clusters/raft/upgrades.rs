@@ -18,7 +18,7 @@ use super::stored::tally::{Command, Query, Reply, Tally, first};
 use super::types::addresses;
 use crate::kv::cluster::{STEP_TIMEOUT, run, until};
 
-fn config(id: u64, members: &[(u64, String)], parent: &Path) -> NodeConfig {
+pub(super) fn config(id: u64, members: &[(u64, String)], parent: &Path) -> NodeConfig {
     let mut config = NodeConfig::new(id, members.to_vec(), parent.join(id.to_string()));
     config.timeout = STEP_TIMEOUT;
     config

@@ -1,6 +1,8 @@
 //! Serves the application's requests, each within the node's timeout.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use tokio::sync::MappedMutexGuard;
@@ -9,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::Running;
 use crate::local::{Leader, Members};
 use crate::machine::Response;
+use crate::node::backup::Backup;
 use crate::node::entry::{Command, Outcome, Stage};
 use crate::node::error::RequestError;
 use crate::node::runtime::Boxed;
@@ -150,6 +153,33 @@ impl Running {
             state = self.leading.store.state() => state.map_err(RequestError::stopped),
             () = deadline => Err(RequestError::Unavailable("the read timed out".into())),
         }
+    }
+
+    /// Writes a backup, and returns its index. With `is_current`, it has every write that has completed.
+    pub(in crate::node) fn backup(
+        &self,
+        path: PathBuf,
+        is_current: bool,
+    ) -> Boxed<'_, io::Result<u64>> {
+        self.runtime.enter(async move {
+            let ready = match is_current {
+                true => self.catch_up(Stage::Bare).await,
+                false => self.leading.check_running(),
+            };
+            ready.map_err(io::Error::other)?;
+            let (store, net) = (self.leading.store.clone(), &self.leading.local.net);
+            let founding_id = net.founding_id();
+            let saving = tokio::task::spawn_blocking(move || {
+                let (name, schema) = (store.format.versions.name, store.log.schema());
+                let backup =
+                    Backup::new(store.copy()?, name, schema.unwrap_or_default(), founding_id);
+                match backup.head.index {
+                    0 => Err(io::Error::other("the node has no data yet")),
+                    index => backup.save(&path).map(|()| index),
+                }
+            });
+            saving.await?
+        })
     }
 
     pub(in crate::node) fn change_members(&self, change: Members) -> Served<'_, ()> {
