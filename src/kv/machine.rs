@@ -141,9 +141,11 @@ impl LocalStore<KvTypes> for KvStore {
     }
 
     fn snapshot_bytes(&self) -> u64 {
-        let file = self.shared.files.current().ok().flatten();
-        let metadata = file.and_then(|file| file.metadata().ok());
-        metadata.map_or(0, |file| file.len())
+        self.shared.files.current_bytes()
+    }
+
+    fn files(&self) -> Arc<SnapshotDir> {
+        self.shared.files.clone()
     }
 
     fn disk_failure(&self) -> DiskFailure {

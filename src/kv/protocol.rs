@@ -178,7 +178,8 @@ pub struct NodeReport {
     pub is_serving: bool,
     /// Why the node has stopped, if it has.
     pub failure: Option<String>,
-    /// The members that this node cannot connect to. A follower that has a leader reports none.
+    /// The members to which this node cannot replicate. A follower that has a leader reports only
+    /// itself, if it cannot store a snapshot.
     pub problems: Vec<PeerProblem>,
     /// The size of all records, as counted for [`Limits::store_bytes`](super::Limits::store_bytes).
     pub state_bytes: u64,
@@ -192,7 +193,7 @@ pub struct NodeReport {
     pub commit_p99: Option<Duration>,
 }
 
-/// A member that a node cannot connect to.
+/// A member that gets no entries.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PeerProblem {

@@ -65,11 +65,18 @@ impl NodeShared {
                 text: health.problem?,
             })
         });
+        let (id, is_refused) = (self.local.id, false);
+        let own = self.local.net.snapshot_problem();
+        let own = own.map(|text| PeerProblem {
+            id,
+            is_refused,
+            text,
+        });
         let (leases, sessions) = self
             .store
             .read(|it| (it.parts().0.lease_count(), it.session_count()));
         NodeReport {
-            problems: problems.collect(),
+            problems: problems.chain(own).collect(),
             last_log_term: last_log.map_or(0, |id| id.leader_id.term),
             founding_id: self.local.net.founding_id(),
             is_serving: !is_partitioned && status.leader.is_some() && status.has_quorum,

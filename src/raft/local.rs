@@ -27,6 +27,7 @@ use crate::durable::DiskFailure;
 use crate::log::RedbLog;
 use crate::net::{PeerHealth, RaftNet};
 use crate::reads::ReadBatcher;
+use crate::snapshots::SnapshotDir;
 
 /// A follower counts as unreachable if nothing has arrived from it for this long.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -52,6 +53,9 @@ pub trait LocalStore<C: BasicTypes>: RaftStateMachine<C> + Clone {
 
     /// Returns the handle through which its files report that they have failed.
     fn disk_failure(&self) -> DiskFailure;
+
+    /// Returns the directory of its snapshots.
+    fn files(&self) -> Arc<SnapshotDir>;
 }
 
 /// This process's member of a cluster. Each clone keeps the log open.

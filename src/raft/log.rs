@@ -247,12 +247,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     ///
     /// Use it to take snapshots by size as well as by the number of entries.
     pub fn bytes_from(&self, index: u64) -> u64 {
-        let contents = &self.lock().contents;
-        if index < next(&contents.last) {
-            contents.sizes.bytes_from(index)
-        } else {
-            0
-        }
+        self.lock().contents.bytes_from(index)
     }
 
     /// Returns an index such that the entries from there on take at most `bytes`. Purge the entries

@@ -48,6 +48,7 @@ use super::identify::Identifier;
 use super::keys::NodeKeys;
 use super::latency::Latency;
 use super::log::{LogHandle, RecentEntries, RedbLog, Unflushed};
+use super::server::Follower;
 use super::wire::{AHEAD_FEATURE, Header, SCHEMA_FEATURE, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
@@ -208,6 +209,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         }
         let unflushed = self.log.as_ref().map(|log| log.overlap_writes());
         let log_failure = self.log.as_ref().map(|log| log.disk_failure());
+        let follower = Arc::new(Follower::new(self.log.clone()));
         let gate = self
             .log
             .map(|log| Gate::new(self.me.node.to_vec(), log, format_id::<C::NodeId>));
@@ -218,6 +220,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         let shared = Shared {
             identifier: gate.map(|gate| Arc::new(Identifier::new(gate, header, clock, timeout))),
             unflushed,
+            follower,
             recent: self.recent,
             log_failure: log_failure.unwrap_or_default(),
             latency,
@@ -290,6 +293,7 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     /// The entries to send ahead. It is `Some` if the network was built with a log.
     recent: Option<RecentEntries<C>>,
     log_failure: DiskFailure,
+    follower: Arc<Follower>,
     latency: Arc<Latency>,
     /// Weak, because Raft owns the network.
     raft: Mutex<Weak<Raft<C>>>,
@@ -386,6 +390,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
             shared.latency.clone(),
             raft,
             protection,
+            shared.follower.clone(),
         )
     }
 
@@ -430,6 +435,11 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// yet.
     pub fn peer_health(&self, id: &C::NodeId) -> Option<PeerHealth> {
         lock(&self.shared.peers).get(id).map(|peer| peer.health())
+    }
+
+    /// Returns why this node could not store the leader's last snapshot, unless it has caught up since.
+    pub fn snapshot_problem(&self) -> Option<String> {
+        self.shared.follower.problem()
     }
 
     /// Overrides the membership's address for a node. `None` removes the override.

@@ -1,6 +1,7 @@
 //! [`RaftService`] and [`RaftServer`]: pass requests from other nodes to this node's Raft.
 
 mod ahead;
+mod follower;
 mod group;
 mod receive;
 
@@ -24,6 +25,7 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
+pub(crate) use self::follower::Follower;
 use self::group::{Group, Protection};
 use super::admission::IdentityRecord;
 use super::elections::handle_pre_vote;
@@ -82,8 +84,9 @@ impl<C: RaftTypeConfig> RaftService<C> {
         latency: Arc<Latency>,
         raft: Arc<Raft<C>>,
         protection: Option<Protection>,
+        follower: Arc<Follower>,
     ) -> Self {
-        let groups = BTreeMap::from([(settings.group, Group::new(raft, protection))]);
+        let groups = BTreeMap::from([(settings.group, Group::new(raft, protection, follower))]);
         RaftService {
             settings,
             latency,
@@ -105,7 +108,10 @@ impl<C: RaftTypeConfig> RaftService<C> {
     /// all groups.
     pub fn add_group(&self, group: u64, raft: Raft<C>) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
-        groups.insert(group, Group::new(Arc::new(raft), None));
+        groups.insert(
+            group,
+            Group::new(Arc::new(raft), None, Arc::new(Follower::new(None))),
+        );
     }
 
     /// Stops serving a group.
@@ -213,13 +219,18 @@ where
             ids.find(|id| Some(id.index) == applied),
         ];
         group.check_history(peer, &request.vote, ids).await?;
-        let (begun, has_entries) = (self.latency.clock.now(), !request.entries.is_empty());
+        let has_entries = !request.entries.is_empty();
+        if has_entries {
+            group.follower.room(&group.raft).await?;
+        }
+        let begun = self.latency.clock.now();
         let response = match method {
             APPEND_AHEAD => group.early.append(&group.raft, request).await,
             _ => group.raft.append_entries(request).await,
         };
         let response = response.map_err(fatal)?;
         if has_entries && response.is_success() {
+            group.follower.on_progress();
             self.latency.forget_peers();
             self.latency
                 .record(Source::Request, self.latency.clock.now() - begun);

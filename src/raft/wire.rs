@@ -89,7 +89,8 @@ pub(crate) enum FaultKind {
     Other(u8),
     /// The peer has not admitted this process. It must reconnect and identify itself.
     NotAdmitted,
-    /// The peer has rejoined the cluster, and does not vote until it has caught up.
+    /// The peer has rejoined the cluster, and does not vote until it has caught up, or its state
+    /// machine is too far behind for more entries.
     CatchingUp,
 }
 

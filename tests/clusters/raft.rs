@@ -24,6 +24,7 @@ mod snapshots;
 mod store;
 mod stored;
 mod tcp;
+mod trouble;
 pub(crate) mod types;
 mod upgrades;
 

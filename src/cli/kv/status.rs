@@ -86,8 +86,10 @@ fn outsider(node: &NodeStatus, all: &[NodeStatus]) -> Option<String> {
 fn troubles(report: &NodeReport) -> impl Iterator<Item = String> {
     let id = report.status.id;
     let problems = report.problems.iter();
-    let problems =
-        problems.map(move |it| format!("node {id} cannot connect to node {}: {}", it.id, it.text));
+    let problems = problems.map(move |it| match it.id == id {
+        true => format!("node {id} cannot catch up: {}", it.text),
+        false => format!("node {id} cannot connect to node {}: {}", it.id, it.text),
+    });
     let failure = report.failure.iter();
     failure
         .map(move |why| format!("node {id} has stopped: {why}"))

@@ -47,7 +47,7 @@ impl Shared {
     pub(super) fn build(&self) -> Result<Snapshot<KvTypes>, StoreError> {
         // Sync most of the file without holding the database lock, so that the durable commit below
         // is short.
-        let file = self.disk().file()?;
+        let file = self.files.with_descriptor(|| self.disk().file())?;
         file.map_or(Ok(()), |file| file.sync_data())
             .map_err(redb::StorageError::Io)?;
         let copy = {
@@ -60,7 +60,7 @@ impl Shared {
         let bytes = copy.write(&self.limits, &mut BufWriter::new(&unfinished.file))?;
         self.files.publish(&unfinished, index)?;
         self.disk().compact_if_sparse(bytes)?;
-        self.snapshot(engine, unfinished.file.try_clone()?)
+        self.snapshot(engine, self.files.duplicate(&unfinished)?)
     }
 }
 

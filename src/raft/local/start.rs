@@ -12,6 +12,7 @@ use crate::elections::elections;
 use crate::log::RedbLog;
 use crate::net::RaftNet;
 use crate::profile::RaftProfile;
+use crate::snapshots::Patience;
 
 /// The settings that every kind of node has.
 #[derive(Clone, Copy, Debug)]
@@ -91,6 +92,11 @@ impl<C: BasicTypes> LocalNode<C> {
             is_partitioned,
             changes: Arc::new(Semaphore::new(1)),
         };
+        let (patience, stopped) = (Patience::new(store.files()), node.stopped());
+        tasks.spawn(async move {
+            stopped.await;
+            drop(patience);
+        });
         tasks.spawn(
             node.clone()
                 .purge(store, every, config.snapshot_after_bytes),

@@ -29,6 +29,8 @@ pub(crate) trait LogHandle: Send + Sync + RefUnwindSafe {
     /// Returns the committed position, and whether the log has an entry from an elected leader. The
     /// position may not be durable until a later call of `save` has completed.
     fn progress(&self) -> (LogPosition, bool);
+    /// Returns about how many bytes the committed entries from `index` on take.
+    fn committed_bytes_from(&self, index: u64) -> u64;
     /// Queues a durable write of the ledger behind all earlier writes.
     fn save(&self, ledger: &Ledger) -> Saved;
     /// Lets a leader replicate entries while its own disk writes them (Ongaro's thesis, section
@@ -112,6 +114,12 @@ impl<C: RaftTypeConfig> LogHandle for WeakLog<C> {
             ..contents.end()
         };
         (position, next(&contents.last) > 1)
+    }
+
+    fn committed_bytes_from(&self, index: u64) -> u64 {
+        let contents = &lock(&self.state).contents;
+        let uncommitted = contents.bytes_from(next(&contents.committed));
+        contents.bytes_from(index).saturating_sub(uncommitted)
     }
 
     fn save(&self, ledger: &Ledger) -> Saved {

@@ -45,6 +45,15 @@ pub(super) struct Contents<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Contents<C> {
+    pub(super) fn bytes_from(&self, index: u64) -> u64 {
+        let exists = self.last.as_ref().is_some_and(|last| index <= last.index);
+        if exists {
+            self.sizes.bytes_from(index)
+        } else {
+            0
+        }
+    }
+
     pub(super) fn end(&self) -> LogPosition {
         LogPosition {
             term: self

@@ -249,9 +249,15 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
             SendError::Call(failure, _) => SendError::Call(failure, Some(number)),
             error => error,
         })?;
-        self.peer
-            .decode(Class::Snapshot, number, response)
-            .map_err(|(failure, number)| SendError::Call(failure, number))
+        let response = self.peer.decode(Class::Snapshot, number, response);
+        match &response {
+            Ok(_) => self.peer.on_progress(),
+            Err((Failure::Fault(fault), _)) if fault.kind == FaultKind::SnapshotBroken => {
+                self.peer.on_snapshot_refused(&fault.text).await;
+            }
+            Err(_) => {}
+        }
+        response.map_err(|(failure, number)| SendError::Call(failure, number))
     }
 
     fn streaming_error(
@@ -308,7 +314,7 @@ where
         let matched = matched.max(self.progress().matched.clone());
         let response = self.send_append(rpc, option).await?;
         let acknowledged = match &response {
-            AppendEntriesResponse::Success => last.or(prev),
+            AppendEntriesResponse::Success => last.inspect(|_| self.peer.on_progress()).or(prev),
             AppendEntriesResponse::PartialSuccess(upto) => upto.clone(),
             // The peer has lost acknowledged entries. openraft would panic on this response.
             AppendEntriesResponse::Conflict if prev.is_some() && prev <= matched => {

@@ -9,12 +9,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use aqueduct_net::tokio::Endpoint;
+use aqueduct_net::tokio::{Endpoint, Stream};
 use aqueduct_proto::time::Time;
 use aqueduct_rpc::internal::Backoff;
 use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::tokio::RpcClient;
-use aqueduct_rpc::msg::{ClientConfig, Health, Hello};
+use aqueduct_rpc::msg::{ClientConfig, Health, Hello, RpcError};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
@@ -78,8 +78,15 @@ impl Target {
 
     async fn connect(self, to: Arc<[SocketAddr]>) -> Result<RpcClient, String> {
         let hello = self.hello.clone();
-        let opening = RpcClient::connect_from(&self.endpoint, &to[..], hello, self.config);
-        let client = opening.await.map_err(|error| error.to_string())?;
+        let local = self.endpoint.local_addr().map_err(|it| it.to_string())?;
+        // Members may be on different IP versions, and then need a socket of the peer's version.
+        let stream = match to.iter().any(|it| can_send(local, *it)) {
+            true => self.endpoint.connect(&to[..]).await,
+            false => Stream::connect_with(&to[..], self.endpoint.config()).await,
+        };
+        let stream = stream.map_err(|error| RpcError::NotSent(error.to_string()).to_string())?;
+        let client = RpcClient::over(stream, hello, self.config).await;
+        let client = client.map_err(|error| error.to_string())?;
         self.keys
             .check(&self.hello.expect_node, client.peer_key())?;
         match difference(&self.hello, &client.peer()) {
@@ -88,11 +95,19 @@ impl Target {
         }
     }
 
-    /// Connects, and checks the peer's data directory (IDENTIFY) and its types.
+    /// Connects, checks the peer, and records the result.
     async fn open(&self) -> Result<RpcClient, String> {
+        let opened = tokio::time::timeout(self.connect_timeout, self.clone().handshake()).await;
+        let opened = opened.unwrap_or_else(|_| Err("the handshake timed out".to_owned()));
+        let has_answered = opened.is_ok();
+        let checked = async { self.check(opened?).await }.await;
+        self.record_problem(checked.as_ref().err(), has_answered);
+        checked
+    }
+
+    /// Checks the peer's data directory (IDENTIFY) and its types.
+    async fn check(&self, client: RpcClient) -> Result<RpcClient, String> {
         let timeout = self.connect_timeout;
-        let opened = tokio::time::timeout(timeout, self.clone().handshake()).await;
-        let client = opened.map_err(|_| "the handshake timed out".to_owned())??;
         let identified = async {
             match &self.identifier {
                 Some(identifier) => identifier.identify(&client, timeout).await,
@@ -114,16 +129,18 @@ impl Target {
         identifier.is_none_or(|identifier| identifier.gate.admits(&client.peer()))
     }
 
-    fn record_problem(&self, problem: Option<&String>) {
+    /// Logs the start and the end of an outage, and each new reason to refuse a peer that answers.
+    fn record_problem(&self, problem: Option<&String>, has_answered: bool) {
         let before = std::mem::replace(&mut *lock(&self.problem), problem.cloned());
-        if let Some(why) =
-            problem.filter(|it| it.starts_with(REFUSED) && before.as_ref() != problem)
-        {
-            tracing::warn!(
-                "the node at {} is {}",
-                self.addr.escape_debug(),
-                why.escape_debug()
-            );
+        let addr = self.addr.escape_debug();
+        match problem.map(|it| (it.starts_with(REFUSED), it.escape_debug())) {
+            _ if before.as_ref() == problem => {}
+            None => tracing::info!("the node at {addr} is reachable"),
+            Some((true, why)) => tracing::warn!("the node at {addr} is {why}"),
+            Some((false, why)) if has_answered || before.is_none() => {
+                tracing::warn!("cannot connect to the node at {addr}: {why}");
+            }
+            Some(_) => {}
         }
     }
 
@@ -186,6 +203,12 @@ impl Target {
             }
         }
     }
+}
+
+/// Returns whether a socket at `local` can send to `to`. Only the IPv6 wildcard serves both versions.
+fn can_send(local: SocketAddr, to: SocketAddr) -> bool {
+    local.ip().to_canonical().is_ipv4() == to.ip().to_canonical().is_ipv4()
+        || (local.is_ipv6() && local.ip().is_unspecified())
 }
 
 #[derive(Clone, Debug)]
@@ -292,7 +315,6 @@ impl Connection {
 
     async fn open(self: Arc<Self>) {
         let opened = self.target.open().await;
-        self.target.record_problem(opened.as_ref().err());
         let phase = match opened {
             Ok(client) => {
                 let mut state = self.lock();

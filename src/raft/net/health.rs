@@ -35,7 +35,8 @@ pub struct PeerHealth {
     pub incarnation: Option<u64>,
     /// The number of calls for which the peer returned an error.
     pub faults: u64,
-    /// Why the last attempt to connect failed. It may contain text from the peer.
+    /// Why the last attempt to connect failed, or why the peer cannot store a snapshot. It may contain
+    /// text from the peer.
     #[doc(alias = "last_error")]
     pub problem: Option<String>,
     /// Whether the last attempt to connect failed because the peer's data contradicts the cluster's

@@ -1,5 +1,7 @@
 //! [`Peer`]: the connections to one node, and the calls on them.
 
+mod refused_snapshots;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,6 +14,7 @@ use bytes::Bytes;
 use portable_atomic::AtomicU64;
 use serde::de::DeserializeOwned;
 
+use self::refused_snapshots::RefusedSnapshot;
 use super::budget::Budget;
 use super::connection::{Connection, Target};
 use super::failure::Failure;
@@ -55,6 +58,7 @@ pub(super) struct Peer {
     pub(super) budget: Mutex<Budget>,
     pub(super) commits: Mutex<CommitNotifier>,
     faults: AtomicU64,
+    refused_snapshot: Mutex<Option<RefusedSnapshot>>,
     /// Whether the warning that this peer lost acknowledged entries has been logged.
     pub(super) has_lost_entries: AtomicBool,
     pub(super) clock: TaskClock,
@@ -75,6 +79,7 @@ impl Peer {
             budget: Mutex::new(Budget::new(append_max)),
             commits: Mutex::default(),
             faults: AtomicU64::new(0),
+            refused_snapshot: Mutex::default(),
             has_lost_entries: AtomicBool::new(false),
             clock,
             seed,
@@ -114,7 +119,7 @@ impl Peer {
             incarnation,
             faults: self.faults.load(Ordering::Relaxed),
             is_refused: problem.as_ref().is_some_and(|why| why.starts_with(REFUSED)),
-            problem,
+            problem: problem.or_else(|| Some(lock(&self.refused_snapshot).as_ref()?.why.clone())),
         }
     }
 

@@ -23,7 +23,8 @@ pub struct NodeConfig {
     pub members: BTreeMap<u64, String>,
     /// The data directory, which is created if it is missing.
     pub directory: PathBuf,
-    /// The address to bind. The default is this node's address in `members`.
+    /// The address to bind. The default is this node's address in `members`, unless that is a name
+    /// which only this host maps to loopback.
     pub listen: Option<String>,
     /// The transport's settings. The default is plaintext.
     pub transport: Config,

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::entry::{Outcome, Payload, Stage};
 use super::error::{NodeError, RequestError};
+use super::program::check_known;
 use super::store::{Store, Types};
 use crate::local::{LocalNode, Term, Unserved};
 
@@ -98,6 +99,7 @@ impl Leading {
         if *self.store.stage.borrow() >= needs {
             return Ok(());
         }
+        check_known(&self.store.format.versions, needs)?;
         let (mut stage, mut obstacle) = (self.store.stage.subscribe(), self.obstacle.subscribe());
         let mut term = Term::current(&self.local.raft);
         let reached = term.wait(async {

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::entry::Stage;
+use super::error::RequestError;
+use crate::machine::Versions;
 use crate::schema::Schema;
 use crate::settings::Program;
 
@@ -47,6 +49,18 @@ impl Program for Application {
 /// Returns the last stage that the program with this schema can read.
 pub(super) fn last_stage(schema: Option<&Schema>) -> Stage {
     schema.map_or(Stage::Bare, |it| Stage::Version(it.newest()))
+}
+
+/// Fails unless the leader, whose program has these versions, can read a stage.
+pub(super) fn check_known(versions: &Versions, needs: Stage) -> Result<(), RequestError> {
+    let limit = Stage::Version(versions.newest());
+    match needs <= limit {
+        true => Ok(()),
+        false => Err(RequestError::NotUpgraded(format!(
+            "the leader {}",
+            describe(limit)
+        ))),
+    }
 }
 
 /// Returns what a node does whose program reads no later stage.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::{Entry, Operation, Outcome, Payload, Stage};
 use super::error::RequestError;
+use super::program::check_known;
 use super::state::State;
 use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions};
 
@@ -64,8 +65,10 @@ pub(super) fn parse_proposal(versions: &Versions, body: &[u8]) -> Result<Payload
     match &operation {
         Operation::Open(_) => {}
         Operation::Command(command) => {
-            let lacks = |_| RequestError::NotUpgraded("the leader runs an earlier version".into());
-            let version = versions.get(command.version).map_err(lacks)?;
+            check_known(versions, Stage::Version(command.version))?;
+            let version = versions
+                .get(command.version)
+                .map_err(RequestError::Invalid)?;
             (version.check_command)(&command.encoded).map_err(invalid)?;
         }
         Operation::Upgrade(_) => {

@@ -3,9 +3,9 @@
 //! The futures are boxed so that they are compiled in this crate, and not in each application.
 
 mod forward;
+mod listen;
 mod requests;
 
-use std::io;
 use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,6 @@ use super::program::Application;
 use super::runtime::{Boxed, NodeRuntime};
 use super::service::{HANDLERS_MAX, NodeService};
 use super::store::Types;
-use crate::durable::retry_while_busy;
 use crate::local::{LocalConfig, LocalNode};
 use crate::log::RedbLog;
 use crate::machine::Versions;
@@ -69,7 +68,9 @@ impl Running {
             let schema = versions.schema();
             let starting = async {
                 let (socket, log) = parts.unzip();
-                let endpoint = bind(&config, socket).await.map_err(NodeError::Listen)?;
+                let endpoint = listen::bind(&config, socket)
+                    .await
+                    .map_err(NodeError::Listen)?;
                 let opened = directory::open(&config, versions, &schema, log).await?;
                 Running::assemble(runtime.clone(), config, schema, endpoint, opened).await
             };
@@ -170,20 +171,4 @@ impl Running {
             closed.map_err(NodeError::failed)?
         })
     }
-}
-
-async fn bind(config: &NodeConfig, socket: Option<UdpSocket>) -> io::Result<Endpoint> {
-    let builder = || Endpoint::builder().config(config.transport.clone());
-    if let Some(socket) = socket {
-        return Endpoint::from_socket_with(socket, builder());
-    }
-    let address = config
-        .listen
-        .as_ref()
-        .unwrap_or(&config.members[&config.id]);
-    let name = aqueduct_net::tokio::resolvable(address);
-    let bind = || Endpoint::bind_with(&*name, builder());
-    let with_address = |it: io::Error| io::Error::new(it.kind(), format!("{address}: {it}"));
-    let is_busy = |it: &io::Error| it.kind() == io::ErrorKind::AddrInUse;
-    retry_while_busy(bind, is_busy).await.map_err(with_address)
 }

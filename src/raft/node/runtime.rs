@@ -3,14 +3,23 @@
 //! A query borrows its argument, so it has to run on its caller's thread. If the node's tasks shared
 //! the application's runtime, a slow query could block the thread that sends heartbeats.
 
+mod quiet;
+
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 
 use tokio::runtime::{Builder, Handle, Runtime};
+use tracing::dispatcher::{DefaultGuard, set_default};
 
 /// With two threads, encoding a large entry does not delay a heartbeat.
 const WORKER_THREADS: usize = 2;
+
+thread_local! {
+    /// Keeps the subscriber of one of the runtime's threads in place.
+    static SUBSCRIBER: Cell<Option<DefaultGuard>> = const { Cell::new(None) };
+}
 
 pub(super) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -24,10 +33,15 @@ pub(super) struct NodeRuntime {
 impl NodeRuntime {
     /// Starts the runtime. Tests set thread-local state in `on_thread_start`.
     pub(super) fn start(on_thread_start: impl Fn() + Send + Sync + 'static) -> io::Result<Self> {
+        let subscriber = quiet::quiet_subscriber();
         let runtime = Builder::new_multi_thread()
             .worker_threads(WORKER_THREADS)
             .thread_name("aqueduct-raft")
-            .on_thread_start(on_thread_start)
+            .on_thread_start(move || {
+                SUBSCRIBER.set(subscriber.as_ref().map(set_default));
+                on_thread_start();
+            })
+            .on_thread_stop(|| SUBSCRIBER.set(None))
             .enable_all()
             .build()?;
         Ok(NodeRuntime {

@@ -116,7 +116,7 @@ impl Store {
                 ))
             })?;
         self.publish(&unfinished, &applied)?;
-        self.to_send(unfinished.file.try_clone()?, applied)
+        self.to_send(self.files.duplicate(&unfinished)?, applied)
     }
 
     fn receive(&self, unfinished: &TempFile) -> io::Result<State> {
@@ -171,6 +171,10 @@ impl LocalStore<Types> for Arc<Store> {
     fn disk_failure(&self) -> DiskFailure {
         self.log.disk_failure()
     }
+
+    fn files(&self) -> Arc<SnapshotDir> {
+        self.files.clone()
+    }
 }
 
 impl RaftStateMachine<Types> for Arc<Store> {
@@ -202,8 +206,7 @@ impl RaftStateMachine<Types> for Arc<Store> {
     async fn begin_receiving_snapshot(&mut self) -> Outcome<Box<Transfer<State>>> {
         let begun = self.run(|store| {
             Transfer::to_receive(Arc::clone(&store.files), move |unfinished| {
-                let received = store.receive(&unfinished);
-                received.inspect_err(|error| tracing::warn!(%error, "a snapshot was refused"))
+                store.receive(&unfinished)
             })
         });
         begun.await.map(Box::new)

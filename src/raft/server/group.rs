@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::ahead::EarlyAppends;
+use super::follower::Follower;
 use crate::identify::Identifier;
 use crate::refusal::RefusalCause;
 use crate::wire::{Fault, FaultKind};
@@ -20,16 +21,22 @@ pub(crate) type Protection = (Arc<Identifier>, JoinSet<()>);
 pub(super) struct Group<C: RaftTypeConfig> {
     pub(super) raft: Arc<Raft<C>>,
     pub(super) early: EarlyAppends<C>,
+    pub(super) follower: Arc<Follower>,
     data: watch::Receiver<RaftDataMetrics<C::NodeId>>,
     protection: Option<Protection>,
 }
 
 impl<C: RaftTypeConfig> Group<C> {
-    pub(super) fn new(raft: Arc<Raft<C>>, protection: Option<Protection>) -> Arc<Self> {
+    pub(super) fn new(
+        raft: Arc<Raft<C>>,
+        protection: Option<Protection>,
+        follower: Arc<Follower>,
+    ) -> Arc<Self> {
         Arc::new(Group {
             data: raft.data_metrics(),
             raft,
             early: EarlyAppends::new(),
+            follower,
             protection,
         })
     }

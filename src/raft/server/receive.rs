@@ -104,9 +104,11 @@ where
         let begun = raft.begin_receiving_snapshot().await;
         let mut snapshot = begun.map_err(fatal)?;
         tracing::debug!(id = meta.snapshot_id, "receiving a snapshot");
-        copy(&mut body, &mut *snapshot).await?;
+        let unstored = |error| group.follower.on_unstored(error);
+        copy(&mut body, &mut *snapshot, unstored).await?;
         tracing::debug!(id = meta.snapshot_id, "received a snapshot");
-        snapshot.shutdown().await.map_err(broken)?;
+        snapshot.shutdown().await.map_err(unstored)?;
+        group.follower.on_progress();
         let installed = raft.install_full_snapshot(vote, Snapshot { meta, snapshot });
         installed
             .await
@@ -121,7 +123,11 @@ async fn read_exact(body: &mut BodyReader, len: usize) -> Result<Vec<u8>, Fault>
 }
 
 /// Writes the snapshot data as it arrives, and verifies it against the trailer.
-async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Result<(), Fault> {
+async fn copy(
+    body: &mut BodyReader,
+    to: &mut (impl AsyncWrite + Unpin),
+    unstored: impl Fn(io::Error) -> Fault,
+) -> Result<(), Fault> {
     let mut count = Trailer {
         crc32c: 0,
         bytes: 0,
@@ -140,11 +146,11 @@ async fn copy(body: &mut BodyReader, to: &mut (impl AsyncWrite + Unpin)) -> Resu
                 count.add(frame);
                 left -= frame.len();
             }
-            write_all(&mut to, &frames).await.map_err(broken)?;
+            write_all(&mut to, &frames).await.map_err(&unstored)?;
             body.widen(rate.recent_bytes(count.bytes));
         }
     }
-    to.flush().await.map_err(broken)?;
+    to.flush().await.map_err(&unstored)?;
     let end = read_exact(body, TRAILER_BYTES - 4).await?;
     let mut end = &end[..];
     let trailer = Trailer {

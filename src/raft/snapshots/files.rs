@@ -4,7 +4,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
 
 use portable_atomic::AtomicU64;
 
@@ -14,6 +15,8 @@ use crate::private::private_file;
 /// The name of the current snapshot.
 pub const CURRENT: &str = "current.snap";
 const UNFINISHED: &str = "unfinished-";
+/// The pause between attempts to get a file descriptor.
+const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(50);
 
 /// A directory of snapshot files.
 #[derive(Debug)]
@@ -26,6 +29,26 @@ pub struct SnapshotDir {
     /// A reader has found the current snapshot to be corrupt.
     is_corrupt: AtomicBool,
     failure: DiskFailure,
+    /// Whether a [`Patience`] exists, and the signal of its end.
+    is_patient: (Mutex<bool>, Condvar),
+}
+
+/// While this exists, the directory waits for a file descriptor instead of failing. openraft stops after
+/// any error, although that lack passes and the log is intact.
+#[derive(Debug)]
+pub(crate) struct Patience(Arc<SnapshotDir>);
+
+impl Patience {
+    pub(crate) fn new(files: Arc<SnapshotDir>) -> Self {
+        files.set_patient(true);
+        Patience(files)
+    }
+}
+
+impl Drop for Patience {
+    fn drop(&mut self) {
+        self.0.set_patient(false);
+    }
 }
 
 /// A temporary snapshot file. It is removed on drop unless it has been published.
@@ -60,14 +83,52 @@ impl SnapshotDir {
             published: Mutex::new(0),
             is_corrupt: AtomicBool::new(false),
             failure,
+            is_patient: Default::default(),
         })
+    }
+
+    /// Repeats `open` while it lacks a file descriptor and the node runs. This blocks.
+    pub fn with_descriptor<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let mut has_warned = false;
+        loop {
+            let error = match open() {
+                // ENFILE and EMFILE on every Unix.
+                Err(error) if cfg!(unix) && matches!(error.raw_os_error(), Some(23 | 24)) => error,
+                opened => return opened,
+            };
+            let (is_patient, ended) = &self.is_patient;
+            let is_patient = is_patient.lock().unwrap_or_else(PoisonError::into_inner);
+            if !*is_patient {
+                return Err(error);
+            } else if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(%error, "a snapshot waits for a file descriptor");
+            }
+            drop(ended.wait_timeout(is_patient, DESCRIPTOR_PAUSE));
+        }
+    }
+
+    fn set_patient(&self, is: bool) {
+        let (is_patient, ended) = &self.is_patient;
+        *is_patient.lock().unwrap_or_else(PoisonError::into_inner) = is;
+        ended.notify_all();
+    }
+
+    /// Returns a second handle to a temporary file.
+    pub fn duplicate(&self, unfinished: &TempFile) -> io::Result<File> {
+        self.with_descriptor(|| unfinished.file.try_clone())
+    }
+
+    /// Returns the size of the current snapshot in bytes, or 0.
+    pub fn current_bytes(&self) -> u64 {
+        fs::metadata(self.directory.join(CURRENT)).map_or(0, |it| it.len())
     }
 
     /// Creates an empty temporary file.
     pub fn begin(&self) -> io::Result<TempFile> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{UNFINISHED}{number}"));
-        let file = private_file().create(true).truncate(true).open(&path)?;
+        let file =
+            self.with_descriptor(|| private_file().create(true).truncate(true).open(&path))?;
         Ok(TempFile { path, file })
     }
 
@@ -93,12 +154,13 @@ impl SnapshotDir {
         fs::rename(&unfinished.path, self.directory.join(CURRENT))?;
         *published = index;
         self.is_corrupt.store(false, Ordering::Relaxed);
-        sync_name(&self.directory.join(CURRENT))
+        // Only opening the directory can lack a descriptor, so a failed sync is never repeated.
+        self.with_descriptor(|| sync_name(&self.directory.join(CURRENT)))
     }
 
     /// Opens the current snapshot, if there is one.
     pub fn current(&self) -> io::Result<Option<File>> {
-        match File::open(self.directory.join(CURRENT)) {
+        match self.with_descriptor(|| File::open(self.directory.join(CURRENT))) {
             Ok(file) => Ok(Some(file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),

@@ -62,7 +62,7 @@ impl<T: Send + 'static> Transfer<T> {
         close: impl FnOnce(TempFile) -> io::Result<T> + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let unfinished = files.begin()?;
-        let file = tokio::fs::File::from_std(unfinished.file.try_clone()?);
+        let file = tokio::fs::File::from_std(files.duplicate(&unfinished)?);
         Ok(Transfer {
             file,
             files,

@@ -205,7 +205,14 @@ fn a_corrupt_snapshot_is_rebuilt_and_an_oversized_one_is_refused() {
         config.snapshot_bytes_max = 10;
         cluster.launch_with(config).await;
         cluster.add_learner(4).await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        let names_cause = |id| {
+            cluster
+                .status(id)
+                .problems
+                .get(&4)
+                .is_some_and(|it| it.contains("`snapshot_bytes_max` is 10"))
+        };
+        until(|| names_cause(1) && names_cause(4)).await;
         assert_eq!(cluster.status(4).applied_index, 0);
         cluster.lose_power(&[4], ()).await;
         let mut bytes = std::fs::read(&path).unwrap();
@@ -215,6 +222,36 @@ fn a_corrupt_snapshot_is_rebuilt_and_an_oversized_one_is_refused() {
         cluster.heal();
         until(|| cluster.status(4).applied_index == cluster.status(1).applied_index).await;
         assert_eq!(cluster.node(4).read_local(&SET.key).await, Ok(Some(SET.id)));
+        until(|| {
+            [1, 4]
+                .into_iter()
+                .all(|id| cluster.status(id).problems.is_empty())
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_snapshot_that_a_member_refuses_is_sent_again_only_after_a_pause() {
+    run(async {
+        let mut cluster = Cluster::new(Trust::Plaintext);
+        let mut config = cluster.config(1);
+        config.members.retain(|id, _| *id == 1);
+        cluster.launch_with(config).await;
+        let node = cluster.node(cluster.leader().await);
+        while cluster.status(1).purged_index == 0 {
+            assert_eq!(node.write(&SET).await, Ok(Ok(())));
+        }
+        cluster.launch(4).await;
+        let decoding = cluster.trap(4, Step::Decode);
+        cluster.add_learner(4).await;
+        let mut held = decoding.await;
+        for pause in [250, 500].map(Duration::from_millis) {
+            let (decoding, refused) = (cluster.trap(4, Step::Decode), tokio::time::Instant::now());
+            held.send(()).unwrap();
+            held = decoding.await;
+            assert!(refused.elapsed() >= pause);
+        }
     });
 }
 

@@ -155,6 +155,23 @@ fn an_unplanned_upgrade_of_state_and_commands_rolls_out_under_writes() {
 }
 
 #[test]
+fn a_leader_with_the_old_version_says_so() {
+    run(async {
+        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(2));
+        let old = RaftNode::<first::Tally>::start(config(1, &members[..1], parent.path())).await;
+        let new = RaftNode::<Tally>::start(config(2, &members, parent.path())).await;
+        let (old, new) = (old.unwrap(), new.unwrap());
+        old.submit(&5).await.unwrap();
+        old.add_learner(2, &members[1].1).await.unwrap();
+        let why = "the leader runs version 0 of the state machine";
+        let refused = RequestError::NotUpgraded(why.into());
+        assert_eq!(new.submit(&Command::Reset).await, Err(refused.clone()));
+        assert_eq!(new.read(&Query::Additions).await, Err(refused));
+        assert_eq!(new.submit(&Command::Add(1)).await, Ok(Reply::Sum(6)));
+    });
+}
+
+#[test]
 fn a_new_cluster_reaches_the_newest_version_without_an_absent_member() {
     run(async {
         let (parent, members) = (tempfile::tempdir().unwrap(), addresses(3));

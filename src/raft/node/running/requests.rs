@@ -86,8 +86,8 @@ pub struct NodeStatus {
     /// The version of the state machine that the cluster runs, as far as this node has applied the
     /// log. The first is 0, and each [`Upgrade`](crate::Upgrade) adds one.
     pub version: usize,
-    /// Why this node's last attempt to reach a member failed. It is empty while another node leads.
-    /// A node without a leader also reports if its own address is not the one that the cluster knows.
+    /// Why this node cannot replicate to a member, unless another node leads. Under its own ID, a node
+    /// reports that it cannot store a snapshot, or that the cluster knows it at another address.
     pub problems: BTreeMap<u64, String>,
 }
 
@@ -226,6 +226,7 @@ impl Running {
                 .filter(|_| data.last_log.is_none()),
         );
         let problem = |id: &u64| Some((*id, local.current_health(*id)?.problem?));
+        let unstored = local.net.snapshot_problem().map(|it| (local.id, it));
         let known_at = members.get_node(&local.id).map(|it| &it.addr);
         let misplaced = known_at
             .filter(|it| leader.is_none() && **it != self.config.members[&local.id])
@@ -245,7 +246,11 @@ impl Running {
             applied_index: data.last_applied.map_or(0, |id| id.index),
             purged_index: data.purged.map_or(0, |id| id.index),
             version: self.versions().0,
-            problems: peers.filter_map(problem).chain(misplaced).collect(),
+            problems: peers
+                .filter_map(problem)
+                .chain(unstored)
+                .chain(misplaced)
+                .collect(),
         })
     }
 }

@@ -19,7 +19,7 @@ pub(super) enum Step {
     Apply,
 }
 
-/// Blocks a node's thread until it is dropped.
+/// Blocks a node's thread until it is dropped. A message makes [`Step::Decode`] fail instead.
 pub(super) type Held = mpsc::Sender<()>;
 
 #[derive(Default)]
@@ -38,13 +38,15 @@ impl Trap {
     }
 }
 
-fn pass(step: Step) {
+/// Returns false if the step must fail.
+fn pass(step: Step) -> bool {
     let armed = TRAP.with_borrow(|trap| trap.0.lock().unwrap().take_if(|it| it.0 == step));
     if let Some((_, reached)) = armed {
         let (held, released) = mpsc::channel();
         drop(reached.send(held));
-        let _ = released.recv();
+        return released.recv().is_err();
     }
+    true
 }
 
 #[derive(Clone, Default)]
@@ -59,7 +61,9 @@ impl Serialize for Trapped {
 
 impl<'de> Deserialize<'de> for Trapped {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        pass(Step::Decode);
+        if !pass(Step::Decode) {
+            return Err(serde::de::Error::custom("as commanded"));
+        }
         Journal::deserialize(deserializer).map(Trapped)
     }
 }

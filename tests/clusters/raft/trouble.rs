@@ -1,0 +1,201 @@
+//! Ordinary trouble that a `RaftNode` must survive, or name.
+
+use std::fs::File;
+use std::net::UdpSocket;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
+use aqueduct_raft::{NodeConfig, RaftNode, RaftProfile, StateMachine};
+use tempfile::tempdir;
+use tokio::time::{sleep, timeout};
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+
+use super::stored::tally::first::Tally;
+use super::types::addresses;
+use super::upgrades::{config, once_upgraded};
+use crate::kv::cluster::{run, until};
+
+/// Runs the calling test in a process of its own, which may open 128 descriptors.
+fn isolated(test: impl Future<Output = ()> + Send + 'static) {
+    const IS_CHILD: &str = "AQUEDUCT_TEST_IS_CHILD";
+    if std::env::var_os(IS_CHILD).is_some() {
+        return run(test);
+    }
+    let (_shared, thread) = (crate::solo::share_machine(), std::thread::current());
+    let mut child = Command::new("sh");
+    child.args(["-c", r#"ulimit -n 128 && exec "$0" --exact "$1""#]);
+    child
+        .arg(std::env::current_exe().unwrap())
+        .arg(thread.name().unwrap());
+    let output = child.env(IS_CHILD, "1").output().unwrap();
+    let output = String::from_utf8_lossy(&output.stdout);
+    assert!(output.contains("ok. 1 passed"), "{output}");
+}
+
+#[test]
+fn a_lack_of_descriptors_delays_a_snapshot_but_neither_writes_nor_a_shutdown() {
+    isolated(async {
+        let parent = tempdir().unwrap();
+        let mut config = config(1, &addresses(1), parent.path());
+        config.snapshot_after = 5;
+        let snapshot = config.directory.join("state/current.snap");
+        let node = RaftNode::<Tally>::start(config).await.unwrap();
+        let exhaust = async || {
+            let taken = Vec::from_iter(std::iter::from_fn(|| File::open("/dev/null").ok()));
+            for _ in 0..20 {
+                node.submit(&1).await.unwrap();
+            }
+            taken
+        };
+        let (mut taken, mut sum) = (exhaust().await, 0);
+        assert!(!snapshot.exists());
+        // Each step of a snapshot needs another descriptor.
+        while node.status().unwrap().purged_index == 0 {
+            taken.pop();
+            sum = node.submit(&1).await.unwrap();
+            sleep(Duration::from_millis(100)).await;
+        }
+        let _taken = exhaust().await;
+        assert_eq!(node.read(&()).await, Ok(sum + 20));
+        node.shutdown().await.unwrap();
+    });
+}
+
+#[test]
+fn a_node_whose_name_is_loopback_starts_only_if_the_others_may_be_too() {
+    run(async {
+        let parent = tempdir().unwrap();
+        let start = |other, listen: Option<&str>| {
+            // Node 2 calls no other node before it has joined.
+            let mut config = NodeConfig::new(2, [(1, other), (2, "localhost:0")], parent.path());
+            config.listen = listen.map(Into::into);
+            RaftNode::<Tally>::start(config)
+        };
+        let error = start("192.0.2.1:7001", None).await.unwrap_err().to_string();
+        assert!(
+            error.contains("`listen`") && error.contains("node 1"),
+            "{error}"
+        );
+        for (other, listen) in [
+            ("192.0.2.1:7001", Some("localhost:0")),
+            ("localhost:1", None),
+        ] {
+            start(other, listen)
+                .await
+                .unwrap()
+                .shutdown()
+                .await
+                .unwrap();
+        }
+    });
+}
+
+#[test]
+fn members_on_ipv4_and_ipv6_reach_each_other() {
+    let Ok(free) = UdpSocket::bind("[::1]:0").and_then(|it| it.local_addr()) else {
+        return aqueduct_testkit::skip("IPv6");
+    };
+    run(async move {
+        let (parent, mut members) = (tempdir().unwrap(), addresses(2));
+        members[1].1 = free.to_string();
+        let start = |id| RaftNode::<Tally>::start(config(id, &members, parent.path()));
+        let nodes = [start(1).await.unwrap(), start(2).await.unwrap()];
+        for (node, sum) in nodes.iter().zip(1..) {
+            assert_eq!(once_upgraded(|| node.submit(&1)).await, sum);
+        }
+    });
+}
+
+/// Collects the targets of warnings and errors.
+struct Complaints(Arc<Mutex<Vec<&'static str>>>);
+
+impl<S: Subscriber> Layer<S> for Complaints {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if *event.metadata().level() <= Level::WARN {
+            self.0.lock().unwrap().push(event.metadata().target());
+        }
+    }
+}
+
+#[test]
+fn a_member_that_is_down_costs_one_log_line() {
+    isolated(async {
+        let lines = Arc::new(Mutex::new(Vec::new()));
+        let complaints =
+            Complaints(lines.clone()).with_filter(tracing::level_filters::LevelFilter::WARN);
+        tracing::subscriber::set_global_default(tracing_subscriber::registry().with(complaints))
+            .unwrap();
+        let (parent, members) = (tempdir().unwrap(), addresses(2));
+        let node = RaftNode::<Tally>::start(config(1, &members[..1], parent.path())).await;
+        let node = node.unwrap();
+        node.submit(&1).await.unwrap();
+        node.add_learner(2, &members[1].1).await.unwrap();
+        until(|| node.status().unwrap().problems.contains_key(&2)).await;
+        sleep(Duration::from_secs(1)).await;
+        let mut lines = lines.lock().unwrap().clone();
+        // A busy host adds a warning about its slow disk.
+        lines.retain(|it| it.starts_with("openraft") || it.starts_with("aqueduct_raft::net"));
+        assert_eq!(lines, ["aqueduct_raft::net::connection"]);
+    });
+}
+
+static IS_HELD: (Mutex<bool>, Condvar) = (Mutex::new(true), Condvar::new());
+static HAS_COMMAND: AtomicBool = AtomicBool::new(false);
+
+/// Counts bytes. A slow one waits while `IS_HELD` is set.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Sink<const IS_SLOW: bool>(usize);
+
+impl<const IS_SLOW: bool> StateMachine for Sink<IS_SLOW> {
+    const NAME: &str = "sink";
+    type Command = String;
+    type Response = ();
+    type Query = ();
+    type Answer = usize;
+
+    fn apply(&mut self, _: u64, text: String) {
+        if IS_SLOW {
+            HAS_COMMAND.store(true, SeqCst);
+            drop(IS_HELD.1.wait_while(IS_HELD.0.lock().unwrap(), |it| *it));
+        }
+        self.0 += text.len();
+    }
+
+    fn query(&self, (): &()) -> usize {
+        self.0
+    }
+}
+
+#[test]
+fn a_follower_that_applies_slowly_takes_no_more_entries_than_it_may_hold() {
+    const MIB: usize = 1 << 20;
+    run(async {
+        let (parent, members) = (tempdir().unwrap(), addresses(2));
+        let config = |id: u64| {
+            let mut config = config(id, &members[..id as usize], parent.path());
+            config.profile = RaftProfile::wan(Duration::from_millis(100));
+            config.snapshot_after_bytes = u64::MAX;
+            config
+        };
+        let leader = RaftNode::<Sink<false>>::start(config(1)).await.unwrap();
+        let slow = RaftNode::<Sink<true>>::start(config(2)).await.unwrap();
+        leader.leader_changed(None).await.unwrap();
+        leader.add_learner(2, &members[1].1).await.unwrap();
+        let text = "x".repeat(MIB);
+        for _ in 0..28 {
+            leader.write(&text).await.unwrap();
+        }
+        until(|| HAS_COMMAND.load(SeqCst)).await;
+        // The follower's membership shows how far its log has come.
+        leader.add_learner(3, "127.0.0.1:1").await.unwrap();
+        let has_all = || until(|| slow.status().unwrap().members.contains_key(&3));
+        let has_all_at_once = timeout(Duration::from_secs(3), has_all()).await.is_ok();
+        *IS_HELD.0.lock().unwrap() = false;
+        IS_HELD.1.notify_all();
+        assert!(!has_all_at_once);
+        assert_eq!(slow.read(&()).await, Ok(28 * MIB));
+    });
+}
