@@ -234,6 +234,10 @@ impl Recovery {
         self.in_flight.sent().sent_at(number)
     }
 
+    pub(crate) fn largest_acked(&self) -> Option<PacketNumber> {
+        self.in_flight.largest_acked()
+    }
+
     /// Returns when the oldest packet in flight was sent.
     pub(crate) fn oldest_in_flight(&self) -> Option<Time> {
         self.in_flight.oldest().map(|packet| packet.sent_at)
@@ -306,6 +310,11 @@ impl Recovery {
         self.losses.rate().has_recent_loss()
     }
 
+    /// Returns whether this connection has ever declared a packet lost.
+    pub(crate) fn has_lost_packets(&self) -> bool {
+        self.in_flight.counts().lost > 0
+    }
+
     /// Returns whether any packet is neither acknowledged nor declared lost.
     pub(crate) fn has_packets_in_flight(&self) -> bool {
         self.in_flight.packets() > 0
@@ -328,6 +337,11 @@ impl Recovery {
     /// Returns the bytes in flight on the current path.
     pub(crate) fn bytes_in_flight(&self) -> u64 {
         self.in_flight.bytes()
+    }
+
+    /// Returns the total bytes delivered since congestion control last restarted.
+    pub(crate) fn bytes_delivered(&self) -> u64 {
+        self.control.delivery().delivered()
     }
 
     /// Returns the congestion window in bytes.

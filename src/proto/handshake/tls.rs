@@ -16,7 +16,7 @@ pub(super) use self::fast::Hello;
 use self::fast::{Unvalidated, is_from};
 use self::fragment::{ENCRYPTED, FRAGMENT_BYTES, FragmentId, Status};
 pub(crate) use self::fragment::{FragmentSet, TlsPacket};
-use super::{Action, CONFIRM_TIMEOUT, Context, Egress, Local, Parameters};
+use super::{Action, CONFIRM_TIMEOUT_MAX, Context, Egress, Local, Parameters};
 use crate::backoff::Backoff;
 use crate::crypto::Side;
 use crate::error::{CloseReason, SecureError, TlsAlert};
@@ -32,6 +32,9 @@ const RETRANSMIT_MIN: Duration = Duration::from_millis(50);
 const RETRANSMIT_INITIAL: Duration = Duration::from_secs(1);
 /// The cap on the first timeout. In a burst, the RTT sample includes seconds of waiting for a CPU,
 /// and a client that a busy server has ignored needs several attempts before it gives up.
+///
+/// A timeout that this cap has shortened is no sign of loss, because a narrow link gives such an RTT
+/// too. It therefore asks the peer what is missing, and repeats nothing.
 const FIRST_RETRANSMIT_MAX: Duration = Duration::from_secs(2);
 /// The space for a cookie and a fragment, after the base header and the option's own header.
 const COOKIE_ROOM: usize = DATAGRAM_FLOOR - 32 - 4;
@@ -117,7 +120,7 @@ impl Tls {
     ) -> Vec<(u64, Box<[u8]>)> {
         (self.copies, self.copies_due) = (copies, copies);
         self.arm_retransmission(cx);
-        let Some((exchange, fragments)) = hello.map(|it| it.resume(self.peer.first)) else {
+        let Some((exchange, fragments)) = hello.map(|it| it.resume(cx.now, &self.peer)) else {
             self.start_exchange(Side::Client, local, cx);
             return Vec::new();
         };
@@ -159,6 +162,13 @@ impl Tls {
         if self.peer.has(Options::FRAGMENT_STATUS) {
             exchange.flight.enable_status();
         }
+        if self
+            .peer
+            .rtt
+            .is_some_and(|rtt| rtt * 3 > FIRST_RETRANSMIT_MAX)
+        {
+            exchange.flight.repeat_only_lost();
+        }
         self.exchange = Some(exchange);
     }
 
@@ -173,11 +183,12 @@ impl Tls {
 
     /// Returns whether the fragment in `packet` belongs to this handshake. At a server, it also
     /// validates the client's address, because only the SYNACK has revealed the connection ID.
-    pub(super) fn accepts_fragment(&mut self, now: Time, packet: &Packet<'_>) -> bool {
+    pub(super) fn accepts_fragment(&mut self, now: Time, packet: &Packet<'_>, id: u64) -> bool {
         let number = packet.pn;
         if let Some(unvalidated) = self.unvalidated.take() {
             let is_first = number == self.peer.first.truncate();
-            let rtt = unvalidated.round_trip(now, packet.options.cookie);
+            let has_flight = id == FragmentId([ENCRYPTED, 0]).to_wire();
+            let rtt = unvalidated.round_trip(now, packet.options.cookie, has_flight);
             self.peer.rtt = rtt.filter(|_| is_first);
         }
         self.cookie.is_empty() || is_from(self.peer.first, number)
@@ -187,7 +198,7 @@ impl Tls {
     /// needs more to deliver the last flight.
     pub(super) fn prolong(&self, cx: &mut Context<'_>) {
         if self.cookie.is_empty() {
-            let from = cx.now.min(self.began + CONFIRM_TIMEOUT);
+            let from = cx.now.min(self.began + CONFIRM_TIMEOUT_MAX);
             cx.timers.set(Timer::Connect, from + TLS_HANDSHAKE_LIFE);
         }
     }
@@ -320,7 +331,9 @@ impl Tls {
     fn arm_retransmission(&mut self, cx: &mut Context<'_>) {
         let [jitter, ..] = cx.random.next().to_be_bytes();
         let first = self.peer.rtt.map_or(RETRANSMIT_INITIAL, |rtt| rtt * 3);
-        let first = first.clamp(RETRANSMIT_MIN, FIRST_RETRANSMIT_MAX);
+        // Even small packets fill a narrow link if each client sends many in one round trip.
+        let longest = FIRST_RETRANSMIT_MAX.max(self.peer.rtt.unwrap_or_default());
+        let first = first.clamp(RETRANSMIT_MIN, longest);
         self.backoff.set_jitter(jitter);
         cx.timers.set(Timer::Syn, cx.now + self.backoff.wait(first));
     }
