@@ -32,6 +32,9 @@ pub(super) const LEADER: u16 = 0x0207;
 pub(super) const REPORT: u16 = 0x0208;
 /// Takes a [`Consistency`], and streams the bytes of a backup file.
 pub(super) const BACKUP: u16 = 0x0209;
+/// Added to [`WRITE`], [`RENEW`] or [`MEMBERS`], it asks a follower to pass the request to its leader.
+/// The leader gets the plain method, so no request is forwarded twice.
+pub(super) const FORWARD: u16 = 0x0080;
 /// The status code for refusing a backup because the caller is not an administrator.
 pub(super) const NOT_ADMINISTRATOR: u16 = 257;
 

@@ -1,6 +1,7 @@
 //! [`KvService`], the RPC service that handles requests from clients and other nodes.
 
 mod backups;
+mod forward;
 mod reads;
 
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use super::clock::{ExpiryId, NotHeld, Renewal};
 use super::command::Request;
 use super::machine::{KvStore, KvTypes};
 use super::protocol::{
-    BACKUP, LEADER, MEMBERS, NOT_ADMINISTRATOR, Outcome, READ, READ_INDEX, RENEW, REPORT,
+    BACKUP, FORWARD, LEADER, MEMBERS, NOT_ADMINISTRATOR, Outcome, READ, READ_INDEX, RENEW, REPORT,
     REQUEST_BYTES_MAX, Renew, STATUS, WATCH, WRITE, WriteOutcome, Written,
 };
 use super::shared::NodeShared;
@@ -65,16 +66,22 @@ impl Service for KvService {
         if RaftService::<KvTypes>::handles(cx.method) {
             return self.raft.call(cx, body).await;
         }
-        let needed = Role::needed_for(cx.method).ok_or_else(unknown_method)?;
+        let may_forward = matches!(cx.method ^ FORWARD, WRITE | RENEW | MEMBERS);
+        let method = if may_forward {
+            cx.method ^ FORWARD
+        } else {
+            cx.method
+        };
+        let needed = Role::needed_for(method).ok_or_else(unknown_method)?;
         match self.node.access.refusal(cx.peer_key.as_ref(), needed) {
-            Some(why) if cx.method == BACKUP => {
+            Some(why) if method == BACKUP => {
                 return Err(Status::refused(NOT_ADMINISTRATOR, why));
             }
             Some(why) => return encode(&Outcome::<()>::Invalid(why.into())).map(Reply::Whole),
             None => {}
         }
-        let _permit = self.try_permit(cx.method)?;
-        if cx.method == BACKUP {
+        let _permit = self.try_permit(method)?;
+        if method == BACKUP {
             return self.backup(body).await;
         }
         let timeout = timeout_of(cx.time_left(), !body.is_buffered());
@@ -86,7 +93,12 @@ impl Service for KvService {
             };
             let body = body.read_whole(REQUEST_BYTES_MAX).await;
             let body = body.map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))?;
-            self.dispatch(cx.method, &body, timeout).await
+            match may_forward.then(|| self.node.local.check_leading()) {
+                Some(Err(Unserved::NotLeader(Some(leader)))) => {
+                    self.forward(&leader, method, body).await
+                }
+                _ => self.dispatch(method, &body, timeout).await,
+            }
         };
         tokio::select! {
             answer = answered => answer.map(Reply::Whole),

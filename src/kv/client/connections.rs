@@ -23,7 +23,9 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::ClientConfig;
-use crate::protocol::{ANSWER_BYTES_MAX, NodeReport, NodeStatus, Outcome, REPORT, STATUS, WRITE};
+use crate::protocol::{
+    ANSWER_BYTES_MAX, FORWARD, NodeReport, NodeStatus, Outcome, REPORT, STATUS, WRITE,
+};
 
 /// Keep-alive settings that detect a dead node after two seconds of silence.
 const KEEPALIVE: Keepalive = Keepalive {
@@ -166,6 +168,13 @@ impl Connections {
         Postcard.decode(&open.client.peer().node).ok()
     }
 
+    /// Returns the smoothed RTT of the open connection to an address, or zero.
+    pub(super) fn round_trip(&self, address: &str) -> Duration {
+        let open = self.open_to(address, Class::NORMAL);
+        open.and_then(|it| it.client.health().evidence?.srtt)
+            .unwrap_or_default()
+    }
+
     /// Makes the next request of this size use a new connection to this address.
     pub(super) fn forget(&self, address: &str, bytes: usize) {
         let key = (address.to_owned(), connection_class(bytes));
@@ -209,7 +218,7 @@ impl Connections {
         let left = wait.end - self.clock.now();
         // A write takes as long as its replication does, and repeating it at the same leader would
         // only replicate it twice.
-        let is_write = method == WRITE;
+        let is_write = method & !FORWARD == WRITE;
         let options = CallOptions {
             timeout: Some(if is_write { left } else { left.min(wait.step) }),
             ..CallOptions::default()

@@ -3,7 +3,7 @@
 //! A request that any node can serve is tried at one node after another. A request for the leader
 //! goes to the last known leader. If that node is slow to respond, the client asks all other nodes
 //! for a new leader. They respond as soon as there is one, so the client fails over as fast as the
-//! cluster does.
+//! cluster does. If it cannot reach the leader, as behind a load balancer, a follower forwards.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,9 +18,9 @@ use serde::de::DeserializeOwned;
 
 use super::addresses::Addresses;
 use super::connections::{CallError, Connections, Deadline};
-use super::search::{Failures, find_leader};
+use super::search::{Failures, Route, find_leader};
 use super::{ClientConfig, KvError};
-use crate::protocol::{MEMBERS, NodeStatus, Outcome, REQUEST_BYTES_MAX};
+use crate::protocol::{FORWARD, MEMBERS, NodeStatus, Outcome, REQUEST_BYTES_MAX};
 
 /// The backoff after the second failed attempt. It doubles with each further failure, up to
 /// `BACKOFF_MAX`.
@@ -31,6 +31,8 @@ const PREFERRED_NODE_BACKOFF: Duration = Duration::from_secs(5);
 /// The minimum time to wait for the leader's response before asking the other nodes for a new
 /// leader. The client waits four times the usual latency if that is longer.
 const LEADER_SEARCH_DELAY_MIN: Duration = Duration::from_millis(100);
+/// How long a follower forwards before the client looks for the leader again.
+const FORWARDING_PERIOD: Duration = Duration::from_secs(10);
 const NO_ADDRESS: &str = "no node address is known";
 
 /// The kind of node that can serve a request.
@@ -60,6 +62,8 @@ struct RouteState {
     skip_preferred_until: Time,
     /// The last refusal in the latest call that ended in [`KvError::Unknown`].
     last_refusal: Option<String>,
+    /// The address of a follower that forwards requests for the leader, and until when.
+    forwarder: Option<(String, Time)>,
 }
 
 /// A request, and the addresses at which it has failed.
@@ -68,6 +72,9 @@ struct Call {
     body: Bytes,
     target: Target,
     failures: Failures,
+    /// One more than the attempts that a follower has failed to forward. Each makes the search wait
+    /// longer for the leader, because that follower's release may not forward at all.
+    patience: u32,
 }
 
 /// The source of a failure, in ascending order of priority. A call that fails reports its most
@@ -88,7 +95,7 @@ struct AttemptError {
     /// The request was certainly not executed.
     is_unexecuted: bool,
     /// The address to try next, if a node has reported who the leader is.
-    next: Option<String>,
+    next: Option<Route>,
 }
 
 impl Router {
@@ -99,6 +106,7 @@ impl Router {
             latency: Duration::ZERO,
             skip_preferred_until: Time::ZERO,
             last_refusal: None,
+            forwarder: None,
         });
         Router { nodes, known }
     }
@@ -199,10 +207,29 @@ impl Router {
             if target != Target::Leader && self.nodes.config.near.as_ref() == Some(&address) {
                 self.known().skip_preferred_until = self.nodes.clock.now() + PREFERRED_NODE_BACKOFF;
             }
-            self.known().addresses.fail_over(&address, failed.next);
+            self.fail_over(&address, failed.next);
             tokio::time::sleep(backoff.min(end - self.nodes.clock.now())).await;
             backoff = (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         }
+    }
+
+    fn fail_over(&self, address: &str, next: Option<Route>) {
+        let (mut known, until) = (self.known(), self.nodes.clock.now() + FORWARDING_PERIOD);
+        known.forwarder.take_if(|(failed, _)| failed == address);
+        if let Some(next) = &next {
+            known.forwarder = next.forwards.then(|| (next.address.clone(), until));
+        }
+        known
+            .addresses
+            .fail_over(address, next.map(|it| it.address));
+    }
+
+    fn is_forwarder(&self, address: &str) -> bool {
+        let now = self.nodes.clock.now();
+        self.known()
+            .forwarder
+            .as_ref()
+            .is_some_and(|(it, until)| it == address && now < *until)
     }
 
     /// Fetches the member list from one node after another until the leader responds. A
@@ -286,25 +313,16 @@ impl Router {
         wait: Deadline,
     ) -> Result<Result<A, KvError>, AttemptError> {
         let begun = self.nodes.clock.now();
-        let sending = self
-            .nodes
-            .call(address, call.method, call.body.clone(), wait);
-        let outcome = match call.target {
-            Target::Any | Target::Watcher => sending.await,
-            Target::Leader => tokio::select! {
-                biased;
-                outcome = sending => outcome,
-                leader = self.find_leader_after_delay(address, wait.step, &mut call.failures) => {
-                    return Err(AttemptError {
-                        why: format!("{address} does not answer, and {leader} leads now"),
-                        cause: Cause::NoResponse,
-                        is_refusal: false,
-                        is_unexecuted: false,
-                        next: Some(leader),
-                    });
-                }
-            },
-        };
+        let outcome = self
+            .send(address, call, wait)
+            .await
+            .map_err(|next| AttemptError {
+                why: format!("{address} does not answer, and {} serves now", next.address),
+                cause: Cause::NoResponse,
+                is_refusal: false,
+                is_unexecuted: false,
+                next: Some(next),
+            })?;
         let is_refusal = matches!(outcome, Ok(Outcome::Failed(_) | Outcome::NoQuorum));
         let cause = match outcome {
             Ok(_) => Cause::Response,
@@ -359,6 +377,30 @@ impl Router {
         })
     }
 
+    /// Sends a request and waits for its response. Fails if another route to the leader turns up first.
+    async fn send<A: DeserializeOwned>(
+        &self,
+        address: &str,
+        call: &mut Call,
+        wait: Deadline,
+    ) -> Result<Result<Outcome<A>, CallError>, Route> {
+        let forwards = call.target == Target::Leader && self.is_forwarder(address);
+        let method = call.method | if forwards { FORWARD } else { 0 };
+        let sending = self.nodes.call(address, method, call.body.clone(), wait);
+        // A slow request gains nothing by moving from one follower to another.
+        let patience = Some(call.patience).filter(|_| !forwards);
+        call.patience = call.patience.saturating_add(forwards.into());
+        let failures = &mut call.failures;
+        match call.target {
+            Target::Any | Target::Watcher => Ok(sending.await),
+            Target::Leader => tokio::select! {
+                biased;
+                outcome = sending => Ok(outcome),
+                next = self.find_leader_after_delay(address, wait.step, failures, patience) => Err(next),
+            },
+        }
+    }
+
     /// Gives up a connection that may be broken. Returns true if the call was not executed.
     fn on_error(&self, address: &str, call: &Call, error: &CallError) -> bool {
         let CallError::Rpc(error) = error else {
@@ -378,14 +420,20 @@ impl Router {
         named: Option<&String>,
         excluded: &str,
         wait: Deadline,
-    ) -> Option<String> {
+    ) -> Option<Route> {
         let known = named.filter(|it| self.known().addresses.contains(it));
         let named = known.filter(|it| !call.failures.contains_key(*it));
         if named.is_some() || call.target != Target::Leader {
-            return named.cloned();
+            return named.cloned().map(Route::direct);
         }
         let others = self.known().addresses.others(excluded);
-        let seeking = find_leader(&self.nodes, others, excluded, &mut call.failures);
+        let seeking = find_leader(
+            &self.nodes,
+            others,
+            excluded,
+            &mut call.failures,
+            Some(call.patience),
+        );
         let left = wait.step.min(wait.end - self.nodes.clock.now());
         tokio::time::timeout(left, seeking).await.ok().flatten()
     }
@@ -397,13 +445,14 @@ impl Router {
         address: &str,
         mut step: Duration,
         failures: &mut Failures,
-    ) -> String {
+        patience: Option<u32>,
+    ) -> Route {
         let latency = self.known().latency;
         tokio::time::sleep(LEADER_SEARCH_DELAY_MIN.max(latency * 4)).await;
         let mut asked = self.known().addresses.others(address);
         loop {
             let round = tokio::time::sleep(step);
-            let seeking = find_leader(&self.nodes, asked, address, failures);
+            let seeking = find_leader(&self.nodes, asked, address, failures, patience);
             if let Ok(Some(leader)) = tokio::time::timeout(step, seeking).await {
                 return leader;
             }
@@ -433,6 +482,7 @@ impl Call {
             body,
             target,
             failures: Failures::new(),
+            patience: 1,
         })
     }
 }

@@ -72,6 +72,9 @@ const NODE_METHODS: &[Method] = &[
     (0x0207, "LEADER", Reader),
     (0x0208, "REPORT", Reader),
     (0x0209, "BACKUP", Admin),
+    (0x0280, "forwarded WRITE", Unlisted),
+    (0x0283, "forwarded RENEW", Unlisted),
+    (0x0286, "forwarded MEMBERS", Admin),
 ];
 
 /// A chain has no reader or administrator roles, so it treats those of the store as ordinary

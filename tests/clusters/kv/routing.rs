@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use aqueduct_kv::internal::override_address;
-use aqueduct_kv::{ClientConfig, Cmd, Consistency, KvClient, KvError, restore};
+use aqueduct_kv::{ClientConfig, Cmd, Consistency, Expect, KvClient, KvError, restore};
 use aqueduct_testkit::relay::{Impairments, Relay};
 
 use crate::kv::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run, value};
@@ -62,10 +62,10 @@ fn client_never_uses_another_cluster_at_a_stored_address() {
 
         let follower = vec![nodes[0].to_string()];
         let short = config(Duration::from_secs(3));
-        let error = KvClient::connect(follower.clone(), short.clone()).await;
-        let error = error.unwrap_err().to_string();
-        let cause = format!("{taken}: the node there belongs to another cluster");
-        assert!(error.contains(&cause), "{error}");
+        let forwarded = connect(&nodes[..1]).await;
+        forwarded.put("a", "forwarded").await.unwrap();
+        assert_eq!(value(&client, "a").await, Some("forwarded".into()));
+        assert_eq!(value(&bystander, "a").await, Some("other".into()));
 
         // This client learns the address from the member list, and has a connection to it.
         let reader = KvClient::without_session(follower, short).unwrap();
@@ -86,7 +86,7 @@ fn listed_leader_is_found_although_its_stored_address_is_unreachable() {
     run(async {
         let silent = [(); 3].map(|()| silent_socket());
         let stored = silent.each_ref().map(|it| it.1.clone());
-        let cluster = stored_as(stored.clone()).await;
+        let cluster = stored_as(stored).await;
         let client = connect(&leader_last(&cluster).await).await;
         client.sync_members().await.unwrap();
         let guard = client.lock("job", STEP_TIMEOUT).await.unwrap();
@@ -98,11 +98,40 @@ fn listed_leader_is_found_although_its_stored_address_is_unreachable() {
         guard.release().await.unwrap();
 
         let nodes = Vec::from(leader_last(&cluster).await.map(|it| it.to_string()));
-        let follower = KvClient::connect(nodes[..1].into(), config(Duration::from_secs(3)));
-        let error = follower.await.unwrap_err().to_string();
-        assert!(stored.iter().any(|it| error.contains(it)), "{error}");
         let admin = KvClient::without_session(nodes, config(STEP_TIMEOUT)).unwrap();
         admin.remove_learner(9).await.unwrap();
+    });
+}
+
+/// Behind a load balancer, a client has one address, and cannot choose the node that it leads to.
+#[test]
+fn a_client_that_reaches_only_a_follower_writes_through_it_exactly_once() {
+    run(async {
+        let silent = [(); 3].map(|()| silent_socket());
+        let mut cluster = stored_as(silent.each_ref().map(|it| it.1.clone())).await;
+        let leader = cluster.leader().await;
+        let client = connect(&[cluster.addresses[&(leader % 3 + 1)]]).await;
+        // From here on, the client also knows the addresses that it cannot reach.
+        client.sync_members().await.unwrap();
+        let guard = client.lock("job", STEP_TIMEOUT).await.unwrap();
+        client.renew_lease(guard.lease().id()).await.unwrap();
+        client.remove_learner(9).await.unwrap();
+        let swapping = async {
+            let mut expect = Expect::Absent;
+            for number in 0..30 {
+                let swapped = client
+                    .cas("a", expect, Some(number.to_string().into()))
+                    .await;
+                expect = Expect::Rev(swapped.unwrap().unwrap());
+            }
+        };
+        let killing = async {
+            while value(&client, "a").await.is_none() {}
+            drop(cluster.nodes.remove(&leader));
+        };
+        tokio::join!(swapping, killing);
+        assert_eq!(value(&client, "a").await, Some("29".into()));
+        guard.release().await.unwrap();
     });
 }
 

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
+use aqueduct::msg::tokio::RpcClient;
+use aqueduct::msg::{ClientConfig, Codec, Hello, Postcard};
+use aqueduct::tokio::Stream;
 use aqueduct_raft::RequestError;
+use aqueduct_raft::internal::wire_version;
 use aqueduct_testkit::tier;
 use tokio::task::JoinSet;
 
@@ -125,5 +129,40 @@ fn a_forwarded_call_ends_at_its_timeout_or_with_its_node() {
             (read, ended),
             (Err(RequestError::Stopped(_)), Ok(()))
         ));
+    });
+}
+
+#[test]
+fn a_leader_refuses_a_proposal_with_the_wrong_key_or_that_would_stop_it() {
+    const PROPOSE: u16 = 0x0300;
+    run(async {
+        let cluster = patient_cluster(Trust::Keys).await;
+        let leader = cluster.leader().await;
+        let (config, other) = (cluster.config(4), leader % 3 + 1);
+        let propose = async |name: u64, operation: &'static [u8]| {
+            let hello = Hello {
+                cluster: u128::from(crc32c::crc32c(b"trapped")) << 64,
+                node: Postcard.encode(&name).unwrap(),
+                wire: wire_version::<u64>(),
+                ..Hello::default()
+            };
+            let stream = Stream::connect_with(&config.members[&leader], &config.transport).await;
+            let client = RpcClient::over(stream.unwrap(), hello, ClientConfig::default()).await;
+            match client.unwrap().call(PROPOSE, operation.into()).await {
+                Ok(reply) => String::from_utf8_lossy(&reply).into_owned(),
+                Err(error) => error.to_string(),
+            }
+        };
+        // An opening, an upgrade, a command of one invalid byte, and one of a later version.
+        for (name, operation, why) in [
+            (other, &[1, 7][..], "does not belong to that node ID"),
+            (4, &[0, 7], "only the leader upgrades"),
+            (4, &[2, 0, 0, 1, 0xff], "cannot decode the command"),
+            (4, &[2, 1, 0, 3, 1, 1, 0], "runs version 0"),
+        ] {
+            let reply = propose(name, operation).await;
+            assert!(reply.contains(why), "{reply}");
+        }
+        assert_eq!(cluster.node(leader).submit(&once(1)).await, Ok(Ok(())));
     });
 }
