@@ -32,6 +32,9 @@ pub(super) const LEADER: u16 = 0x0207;
 pub(super) const REPORT: u16 = 0x0208;
 /// Takes a [`Consistency`], and streams the bytes of a backup file.
 pub(super) const BACKUP: u16 = 0x0209;
+/// Added to [`WRITE`], [`RENEW`] or [`MEMBERS`], it asks a follower to pass the request to its leader.
+/// The leader gets the plain method, so no request is forwarded twice.
+pub(super) const FORWARD: u16 = 0x0080;
 /// The status code for refusing a backup because the caller is not an administrator.
 pub(super) const NOT_ADMINISTRATOR: u16 = 257;
 
@@ -178,7 +181,8 @@ pub struct NodeReport {
     pub is_serving: bool,
     /// Why the node has stopped, if it has.
     pub failure: Option<String>,
-    /// The members that this node cannot connect to. A follower that has a leader reports none.
+    /// The members to which this node cannot replicate. A follower that has a leader reports only
+    /// itself, if it cannot store a snapshot.
     pub problems: Vec<PeerProblem>,
     /// The size of all records, as counted for [`Limits::store_bytes`](super::Limits::store_bytes).
     pub state_bytes: u64,
@@ -192,7 +196,7 @@ pub struct NodeReport {
     pub commit_p99: Option<Duration>,
 }
 
-/// A member that a node cannot connect to.
+/// A member that gets no entries.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PeerProblem {

@@ -21,6 +21,7 @@
 )]
 
 mod admission;
+mod backup;
 mod durable;
 mod elections;
 mod gate;
@@ -43,7 +44,10 @@ mod private;
 mod profile;
 mod reads;
 mod refusal;
+mod restore;
+mod schema;
 mod server;
+mod sessions;
 mod settings;
 mod snapshots;
 mod wire;
@@ -53,10 +57,11 @@ pub use guard::QuorumGuard;
 pub use identity::PeerIdentity;
 pub use local::Leader;
 pub use log::{CorruptionLocation, LogConfig, OpenError, RedbLog};
-pub use machine::StateMachine;
+pub use machine::{Previous, StateMachine, Upgrade};
 pub use net::{ClassHealth, NodeAddr, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
-pub use node::{NodeConfig, NodeError, NodeStatus, RaftNode, RequestError};
+pub use node::{NodeConfig, NodeError, NodeStatus, RaftNode, RequestError, RestoreError};
 pub use profile::RaftProfile;
 pub use reads::{ReadBatcher, ReadError};
 pub use refusal::{Refusal, RefusalCause};
+pub use restore::Restored;
 pub use server::{RaftServer, RaftService};

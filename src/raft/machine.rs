@@ -1,12 +1,21 @@
 //! [`StateMachine`], the application's replicated type.
 
+mod encoded;
+mod upgrade;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::encoded::{Machine, Response, Versions};
+pub use self::upgrade::{Previous, Upgrade};
+
+/// The largest encoded command.
+pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
+
 /// A deterministic state machine, of which every Raft node or chain replica runs a copy.
 ///
-/// The state and the commands are stored with postcard, so a later version of the program must
-/// still decode them. Each message may take up to 4 MiB. `clone` runs under the replica's lock
+/// The state and the commands are stored with postcard, and a later version of the program is refused
+/// if it would misread them. Each message may take up to 4 MiB. `clone` runs under the replica's lock
 /// whenever a snapshot is taken, so it should be cheap. The clone must not see later commands.
 ///
 /// ```
@@ -58,5 +67,13 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned + Send + 
     fn affects(command: &Self::Command, query: &Self::Query) -> bool {
         let _ = (command, query);
         true
+    }
+
+    /// Returns the [`Upgrade`] from the version before this one, if there was one. All versions must
+    /// have the same `NAME`.
+    ///
+    /// A chain does not call it.
+    fn previous() -> Option<Previous<Self>> {
+        None
     }
 }

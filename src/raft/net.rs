@@ -2,7 +2,7 @@
 //!
 //! Each peer has up to three connections, which share the endpoint's UDP socket and open on demand:
 //! control (votes and heartbeats), log and snapshot. A heartbeat therefore never waits behind bulk
-//! data. The peer's name is resolved for each connection attempt. HELLO carries each side's
+//! data. Forwarded requests have two more. The peer's name is resolved for each connection attempt. HELLO carries each side's
 //! cluster, node ID and message version, and a mismatch is refused before any request is sent.
 
 mod budget;
@@ -15,9 +15,11 @@ mod health;
 mod initialize;
 mod late_votes;
 mod leadership_transfer;
+mod link;
 mod peer;
 mod protection;
 mod quorum;
+mod schema;
 mod shared_settings;
 mod snapshot;
 mod votes;
@@ -36,6 +38,7 @@ pub use self::client::RaftPeer;
 use self::connection::Target;
 pub use self::health::{ClassHealth, PeerHealth};
 use self::late_votes::VoteTally;
+pub use self::link::{Errand, Link};
 use self::peer::Peer;
 use self::quorum::Quorum;
 use self::shared_settings::service;
@@ -45,7 +48,8 @@ use super::identify::Identifier;
 use super::keys::NodeKeys;
 use super::latency::Latency;
 use super::log::{LogHandle, RecentEntries, RedbLog, Unflushed};
-use super::wire::{AHEAD_FEATURE, Header, wire_version};
+use super::server::Follower;
+use super::wire::{AHEAD_FEATURE, Header, SCHEMA_FEATURE, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_proto::crypto::PeerKey;
@@ -54,7 +58,7 @@ use aqueduct_rpc::msg::{
     ClientConfig, Codec, CodecError, Hello, NAME_BYTES_MAX, Postcard, ServerConfig,
 };
 
-use super::settings::Settings;
+use super::settings::{Program, Settings};
 
 /// The initial backoff between connection attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -169,6 +173,12 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         self
     }
 
+    /// Uses no connection to a peer that `program` rejects.
+    pub(crate) fn program(mut self, program: Arc<dyn Program>) -> Self {
+        self.settings.program = Some(program);
+        self
+    }
+
     /// Seeds the backoff jitter and the incarnation (the number that identifies this start of the
     /// node), for simulations. By default both are random.
     pub fn seed(mut self, seed: u64) -> Self {
@@ -199,6 +209,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         }
         let unflushed = self.log.as_ref().map(|log| log.overlap_writes());
         let log_failure = self.log.as_ref().map(|log| log.disk_failure());
+        let follower = Arc::new(Follower::new(self.log.clone()));
         let gate = self
             .log
             .map(|log| Gate::new(self.me.node.to_vec(), log, format_id::<C::NodeId>));
@@ -209,6 +220,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         let shared = Shared {
             identifier: gate.map(|gate| Arc::new(Identifier::new(gate, header, clock, timeout))),
             unflushed,
+            follower,
             recent: self.recent,
             log_failure: log_failure.unwrap_or_default(),
             latency,
@@ -281,6 +293,7 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     /// The entries to send ahead. It is `Some` if the network was built with a log.
     recent: Option<RecentEntries<C>>,
     log_failure: DiskFailure,
+    follower: Arc<Follower>,
     latency: Arc<Latency>,
     /// Weak, because Raft owns the network.
     raft: Mutex<Weak<Raft<C>>>,
@@ -331,6 +344,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
                 seed: u64::from_ne_bytes(seed),
                 shared_settings: String::new(),
                 keys: NodeKeys::default(),
+                program: None,
             },
             log: None,
             recent: None,
@@ -376,6 +390,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
             shared.latency.clone(),
             raft,
             protection,
+            shared.follower.clone(),
         )
     }
 
@@ -387,12 +402,20 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     where
         C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
     {
-        let config = ServerConfig {
+        RaftServer::start(
+            listener,
+            self.hello(),
+            self.server_config(),
+            self.service(raft),
+        )
+    }
+
+    pub(crate) fn server_config(&self) -> ServerConfig {
+        ServerConfig {
             request_max: self.shared.settings.request_bytes_max,
             body_timeout: self.shared.settings.snapshot_idle,
             ..ServerConfig::default()
-        };
-        RaftServer::start(listener, self.hello(), config, self.service(raft))
+        }
     }
 
     /// Returns false on a leader that has lost its quorum, which should reject reads and writes at
@@ -412,6 +435,11 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// yet.
     pub fn peer_health(&self, id: &C::NodeId) -> Option<PeerHealth> {
         lock(&self.shared.peers).get(id).map(|peer| peer.health())
+    }
+
+    /// Returns why this node could not store the leader's last snapshot, unless it has caught up since.
+    pub fn snapshot_problem(&self) -> Option<String> {
+        self.shared.follower.problem()
     }
 
     /// Overrides the membership's address for a node. `None` removes the override.
@@ -434,8 +462,9 @@ impl<C: RaftTypeConfig> RaftNet<C> {
 
 impl<C: RaftTypeConfig> Shared<C> {
     fn hello(&self) -> Hello {
+        let schema = self.settings.program.as_ref().map_or(0, |_| SCHEMA_FEATURE);
         Hello {
-            features: AHEAD_FEATURE | self.gate().map_or(0, |_| IDENTIFY_FEATURE),
+            features: AHEAD_FEATURE | schema | self.gate().map_or(0, |_| IDENTIFY_FEATURE),
             cluster: self.me.cluster,
             node: self.me.node.clone(),
             incarnation: self.settings.seed,
@@ -491,6 +520,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             backoff_max: self.settings.backoff_max,
             identifier: self.identifier.clone(),
             keys: self.settings.keys.clone(),
+            program: self.settings.program.clone(),
             problem: Arc::default(),
             last_resolved: Arc::default(),
         };

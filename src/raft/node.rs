@@ -1,37 +1,49 @@
 //! [`RaftNode`], which replicates the application's state machine.
 
+mod backup;
 mod config;
 mod directory;
+mod entry;
 mod error;
 mod format;
+mod leading;
+mod program;
+mod protocol;
+mod recovery;
 mod running;
 mod runtime;
+mod service;
 mod state;
 mod store;
 
 use std::any::Any;
-use std::fmt;
 use std::marker::PhantomData;
 use std::net::UdpSocket;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fmt, io};
 
-use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 
+pub use self::backup::recode_backup;
 pub use self::config::NodeConfig;
 pub use self::error::{NodeError, RequestError};
 pub use self::format::recode_snapshot;
+pub use self::protocol::apply_proposals;
+pub use self::recovery::RestoreError;
 pub use self::running::NodeStatus;
-use self::running::Running;
+use self::running::{Forms, Running, Written};
 use self::runtime::NodeRuntime;
-use self::state::{MachineType, State};
+use self::state::State;
 use crate::local::{Leader, Members};
 use crate::log::{LogConfig, RedbLog};
-use crate::machine::StateMachine;
+use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions};
+use crate::restore::Restored;
 
 /// A member of a Raft cluster, with its copy of the state `S` in memory.
 ///
 /// It keeps the log and snapshots in its directory. Clones share the node, and dropping the last one
-/// stops it. Every request ends within [`NodeConfig::timeout`], and none is retried or forwarded.
+/// stops it. Every request ends within [`NodeConfig::timeout`].
 ///
 /// The node has its own threads. Only [`StateMachine::query`] runs on its caller's thread.
 ///
@@ -55,8 +67,7 @@ use crate::machine::StateMachine;
 /// let directory = tempfile::tempdir()?;
 /// let config = NodeConfig::new(1, [(1, "127.0.0.1:0")], directory.path());
 /// let node = RaftNode::<Counter>::start(config).await?;
-/// node.leader_changed(None).await?;
-/// assert_eq!(node.write(&5).await?, 5);
+/// assert_eq!(node.submit(&5).await?, 5);
 /// assert_eq!(node.read(&()).await?, 5);
 /// node.shutdown().await?;
 /// # Ok(())
@@ -79,13 +90,30 @@ impl<S: StateMachine> RaftNode<S> {
     /// Cancelling leaves nothing running once the directory has been read.
     pub async fn start(config: NodeConfig) -> Result<Self, NodeError> {
         let runtime = NodeRuntime::start(|| ()).map_err(NodeError::failed)?;
-        Running::start(runtime, config, MachineType::of::<S>(), None)
+        Running::start(runtime, config, Versions::of::<S>(), None)
             .await
             .map(RaftNode::new)
     }
 
-    /// Applies a command, and returns its response once a majority has stored it. Call it on the
-    /// leader.
+    /// Applies a command exactly once, and returns its response once a majority has stored it. Call it
+    /// on any member.
+    ///
+    /// It forwards the command to the leader, waits for an election, and repeats the command within a
+    /// session, whose responses are replicated.
+    ///
+    /// # Errors
+    /// As [`RaftNode::write`], but never [`RequestError::NotLeader`]. [`RequestError::Unknown`] is
+    /// left for a call whose time or session has ended, or whose node has stopped. A response over
+    /// 4 MiB is [`RequestError::UnreadableResponse`].
+    ///
+    /// # Cancel safety
+    /// A cancelled command is applied once or not at all.
+    pub async fn submit(&self, command: &S::Command) -> Result<S::Response, RequestError> {
+        let running = self.running()?;
+        Self::response(running.submit(Self::forms(&running, command)?).await?)
+    }
+
+    /// Like [`RaftNode::submit`], but makes one attempt and needs no session. Call it on the leader.
     ///
     /// # Errors
     /// [`RequestError::maybe_applied`] tells whether the command may take effect nonetheless. One that
@@ -94,33 +122,40 @@ impl<S: StateMachine> RaftNode<S> {
     /// # Cancel safety
     /// A cancelled command is applied once or not at all.
     pub async fn write(&self, command: &S::Command) -> Result<S::Response, RequestError> {
-        let command = Postcard.encode_checked(command);
-        let command = command.map_err(|error| RequestError::Invalid(error.to_string()))?;
-        let response = self.running()?.write(command).await?;
-        let response = Postcard.decode(&response);
-        response.map_err(|error| RequestError::UnreadableResponse(error.to_string()))
+        let running = self.running()?;
+        Self::response(running.write(Self::forms(&running, command)?).await?)
     }
 
-    /// Reads a state that includes every write that completed before the call. Call it on the leader.
+    /// Reads a state that includes every write that completed before the call. Call it on any member.
     ///
     /// # Errors
-    /// [`RequestError::NotLeader`], [`RequestError::Unavailable`] or [`RequestError::Stopped`].
+    /// [`RequestError::Unavailable`], [`RequestError::NotUpgraded`] or [`RequestError::Stopped`], or
+    /// [`RequestError::NotLeader`] while the leader runs a release that serves no follower's read.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn read(&self, query: &S::Query) -> Result<S::Answer, RequestError> {
-        Ok(Self::machine(&*self.running()?.current_state().await?).query(query))
+        let running = self.running()?;
+        let newest = running.versions().1;
+        let answer = Self::answer(&*running.current_state(0).await?, newest, query);
+        if let Ok(answer) = answer {
+            return Ok(answer);
+        }
+        // The leader waits for the upgrade, or says which member prevents it.
+        Self::answer(&*running.current_state(newest).await?, newest, query)
     }
 
     /// Reads this node's state, which may be stale. It needs no leader.
     ///
     /// # Errors
-    /// [`RequestError::Unavailable`] if the node is no member, or [`RequestError::Stopped`].
+    /// [`RequestError::Unavailable`] if the node is no member, [`RequestError::NotUpgraded`] or
+    /// [`RequestError::Stopped`].
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn read_local(&self, query: &S::Query) -> Result<S::Answer, RequestError> {
-        Ok(Self::machine(&*self.running()?.local_state().await?).query(query))
+        let running = self.running()?;
+        Self::answer(&*running.local_state().await?, running.versions().1, query)
     }
 
     /// Returns this node's view of the cluster.
@@ -204,6 +239,70 @@ impl<S: StateMachine> RaftNode<S> {
         self.change(Members::SetAddress { id, addr }).await
     }
 
+    /// Writes a backup with every write that completed before the call, and returns its last index.
+    /// Call it on any member.
+    ///
+    /// The file is synced before it appears at `path`. It replaces an earlier backup of the same cluster,
+    /// but no other file ([`io::ErrorKind::AlreadyExists`]). A restored cluster counts as another one.
+    /// On Unix, the file has mode 0600. The timeout does not limit the writing.
+    ///
+    /// # Errors
+    /// An error of the file system, or one that wraps the [`RequestError`] of a read.
+    ///
+    /// # Cancel safety
+    /// Cancelling leaves either the old file or the complete new one.
+    pub async fn backup(&self, path: impl AsRef<Path>) -> io::Result<u64> {
+        let running = self.running().map_err(io::Error::other)?;
+        running.backup(path.as_ref().into(), true).await
+    }
+
+    /// Like [`RaftNode::backup`], with this node's state, which may be stale. It needs no majority.
+    ///
+    /// # Errors
+    /// As [`RaftNode::backup`].
+    ///
+    /// # Cancel safety
+    /// As [`RaftNode::backup`].
+    pub async fn backup_local(&self, path: impl AsRef<Path>) -> io::Result<u64> {
+        let running = self.running().map_err(io::Error::other)?;
+        running.backup(path.as_ref().into(), false).await
+    }
+
+    /// Creates the directory of the first node of a new cluster from a backup. The cluster has the
+    /// `members` of `config`, whatever those of the old one were.
+    ///
+    /// Call it for the member with the lowest ID. The others start with empty directories, and copy the
+    /// state. Indexes continue from the Unix time in microseconds, so that none of the old cluster is
+    /// reused. This blocks the calling thread while it reads and writes files.
+    ///
+    /// # Errors
+    /// See [`RestoreError`]. The whole backup is verified before anything is written.
+    ///
+    /// # Cancel safety
+    /// A node refuses to start in a directory whose restore was interrupted. Repeat the call.
+    pub async fn restore(
+        backup: impl AsRef<Path>,
+        config: &NodeConfig,
+    ) -> Result<Restored, RestoreError> {
+        recovery::restore(backup.as_ref(), config, Versions::of::<S>()).await
+    }
+
+    /// Turns the directory of a stopped node into a new cluster, of which it is the only member.
+    ///
+    /// Use it only when a majority has lost its data for good. It keeps every entry in this node's log,
+    /// but **loses acknowledged writes that this node never received**. This blocks the calling thread
+    /// while it reads and writes files.
+    ///
+    /// # Errors
+    /// See [`RestoreError`]. Leave the other survivors running: this asks them whether recovery is
+    /// needed, and whether one of them has newer data. Each other member must answer or be in `lost`.
+    ///
+    /// # Cancel safety
+    /// A node refuses to start in a directory whose recovery was interrupted. Repeat the call.
+    pub async fn recover(config: &NodeConfig, lost: &[u64]) -> Result<Restored, RestoreError> {
+        recovery::recover(config, lost, Versions::of::<S>()).await
+    }
+
     /// Waits until the node stops, and returns the cause.
     ///
     /// # Cancel safety
@@ -249,11 +348,37 @@ impl<S: StateMachine> RaftNode<S> {
         self.running()?.change_members(change).await
     }
 
-    fn machine(state: &State) -> &S {
-        let machine: &dyn Any = &*state.machine;
-        machine
-            .downcast_ref()
-            .expect("the node was started with `S`")
+    fn forms(running: &Running, command: &S::Command) -> Result<Forms, RequestError> {
+        let (current, version) = running.versions();
+        let previous = (current < version).then(S::previous).flatten();
+        let previous = previous.and_then(|it| it.0.command(command)).transpose();
+        let newest = Postcard.encode_within(command, COMMAND_BYTES_MAX);
+        Ok(Forms {
+            version,
+            newest: newest.map_err(RequestError::invalid)?,
+            previous: previous.map_err(RequestError::invalid)?,
+        })
+    }
+
+    fn response(written: Written) -> Result<S::Response, RequestError> {
+        let response = match written {
+            Written::Newest(response) => Postcard.decode(&response),
+            Written::Previous(response) => match S::previous() {
+                Some(previous) => previous.0.response(&response),
+                None => Err(CodecError::new("it is of another version")),
+            },
+        };
+        response.map_err(|error| RequestError::UnreadableResponse(error.to_string()))
+    }
+
+    fn answer(state: &State, newest: usize, query: &S::Query) -> Result<S::Answer, RequestError> {
+        let (machine, version): (&dyn Any, _) = (&*state.machine, state.stage.version());
+        let answer = match version == newest {
+            true => machine.downcast_ref().map(|it: &S| it.query(query)),
+            false => S::previous().and_then(|it| it.0.query(machine, query)),
+        };
+        let why = || format!("version {version} of the state machine cannot answer this query");
+        answer.ok_or_else(|| RequestError::NotUpgraded(why()))
     }
 }
 
@@ -281,7 +406,7 @@ pub async fn start_on<S: StateMachine>(
     );
     let parts = Some((socket, log.map_err(NodeError::failed)?));
     let runtime = NodeRuntime::start(on_thread_start).map_err(NodeError::failed)?;
-    Running::start(runtime, config, MachineType::of::<S>(), parts)
+    Running::start(runtime, config, Versions::of::<S>(), parts)
         .await
         .map(RaftNode::new)
 }

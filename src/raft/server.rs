@@ -1,6 +1,7 @@
 //! [`RaftService`] and [`RaftServer`]: pass requests from other nodes to this node's Raft.
 
 mod ahead;
+mod follower;
 mod group;
 mod receive;
 
@@ -24,6 +25,7 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
+pub(crate) use self::follower::Follower;
 use self::group::{Group, Protection};
 use super::admission::IdentityRecord;
 use super::elections::handle_pre_vote;
@@ -33,7 +35,7 @@ use super::settings::Settings;
 use super::wire::has_inconsistent_entries;
 use super::wire::{
     APPEND, APPEND_AHEAD, CAMPAIGN, Fault, FaultKind, Header, IDENTIFY, INSTALL_CHUNK, PRE_VOTE,
-    RESERVE, SNAPSHOT, VOTE, encode_response, wire_version,
+    RESERVE, SCHEMA, SNAPSHOT, VOTE, encode_response, wire_version,
 };
 
 /// The limit on concurrent requests larger than 64 KiB. Further large requests wait, and each
@@ -82,8 +84,9 @@ impl<C: RaftTypeConfig> RaftService<C> {
         latency: Arc<Latency>,
         raft: Arc<Raft<C>>,
         protection: Option<Protection>,
+        follower: Arc<Follower>,
     ) -> Self {
-        let groups = BTreeMap::from([(settings.group, Group::new(raft, protection))]);
+        let groups = BTreeMap::from([(settings.group, Group::new(raft, protection, follower))]);
         RaftService {
             settings,
             latency,
@@ -105,13 +108,26 @@ impl<C: RaftTypeConfig> RaftService<C> {
     /// all groups.
     pub fn add_group(&self, group: u64, raft: Raft<C>) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
-        groups.insert(group, Group::new(Arc::new(raft), None));
+        groups.insert(
+            group,
+            Group::new(Arc::new(raft), None, Arc::new(Follower::new(None))),
+        );
     }
 
     /// Stops serving a group.
     pub fn remove_group(&self, group: u64) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         groups.remove(&group);
+    }
+
+    /// Refuses a caller that is no node, or lacks the key of the node that it names.
+    pub(crate) fn check_key(&self, cx: &CallCx) -> Result<(), Status> {
+        if cx.peer.node.is_empty() {
+            let text = "Raft methods require a node name in HELLO";
+            return Err(Status::refused(code::UNKNOWN_METHOD, text));
+        }
+        let checked = self.settings.keys.check(&cx.peer.node, cx.peer_key.clone());
+        checked.map_err(|why| Status::refused(code::UNKNOWN_METHOD, why))
     }
 
     /// Removes the header from a request, and returns the group that it names.
@@ -203,13 +219,18 @@ where
             ids.find(|id| Some(id.index) == applied),
         ];
         group.check_history(peer, &request.vote, ids).await?;
-        let (begun, has_entries) = (self.latency.clock.now(), !request.entries.is_empty());
+        let has_entries = !request.entries.is_empty();
+        if has_entries {
+            group.follower.room(&group.raft).await?;
+        }
+        let begun = self.latency.clock.now();
         let response = match method {
             APPEND_AHEAD => group.early.append(&group.raft, request).await,
             _ => group.raft.append_entries(request).await,
         };
         let response = response.map_err(fatal)?;
         if has_entries && response.is_success() {
+            group.follower.on_progress();
             self.latency.forget_peers();
             self.latency
                 .record(Source::Request, self.latency.clock.now() - begun);
@@ -321,12 +342,7 @@ where
     C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
 {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
-        if cx.peer.node.is_empty() {
-            let text = "Raft methods require a node name in HELLO";
-            return Err(Status::refused(code::UNKNOWN_METHOD, text));
-        }
-        let checked = self.settings.keys.check(&cx.peer.node, cx.peer_key.clone());
-        checked.map_err(|why| Status::refused(code::UNKNOWN_METHOD, why))?;
+        self.check_key(&cx)?;
         // Hold the permit until the response, because the body stays in memory that long. The
         // semaphore is never closed.
         let _permit = match cx.method {
@@ -334,7 +350,13 @@ where
             _ if body.is_buffered() => None,
             _ => self.large_requests.acquire().await.ok(),
         };
-        let peer = &cx.peer;
+        let (peer, method) = (&cx.peer, cx.method);
+        let unknown = || {
+            Status::refused(
+                code::UNKNOWN_METHOD,
+                format!("unknown method {method:#06x}"),
+            )
+        };
         let response = match cx.method {
             APPEND | APPEND_AHEAD => {
                 let body = self.read_body(body).await?;
@@ -349,10 +371,8 @@ where
                 encode_response(&self.install_chunk(peer, self.read_body(body).await?).await)
             }
             SNAPSHOT => encode_response(&self.receive(peer, body).await),
-            method => {
-                let text = format!("unknown method {method:#06x}");
-                return Err(Status::refused(code::UNKNOWN_METHOD, text));
-            }
+            SCHEMA => self.settings.program.as_ref().ok_or_else(unknown)?.schema(),
+            _ => return Err(unknown()),
         };
         Ok(Reply::Whole(response))
     }

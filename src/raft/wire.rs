@@ -36,6 +36,10 @@ pub(crate) const RESERVE: u16 = 0x010a;
 pub(crate) const APPEND_AHEAD: u16 = 0x010b;
 /// The bit of HELLO's `features` with which a node announces [`APPEND_AHEAD`].
 pub(crate) const AHEAD_FEATURE: u32 = 2;
+/// The method that returns the shapes of the application's types.
+pub(crate) const SCHEMA: u16 = 0x010c;
+/// The bit of HELLO's `features` with which a node announces [`SCHEMA`].
+pub(crate) const SCHEMA_FEATURE: u32 = 4;
 
 /// The message version for openraft 0.9.
 const WIRE_0_9: u16 = 0x0009;
@@ -85,7 +89,8 @@ pub(crate) enum FaultKind {
     Other(u8),
     /// The peer has not admitted this process. It must reconnect and identify itself.
     NotAdmitted,
-    /// The peer has rejoined the cluster, and does not vote until it has caught up.
+    /// The peer has rejoined the cluster, and does not vote until it has caught up, or its state
+    /// machine is too far behind for more entries.
     CatchingUp,
 }
 

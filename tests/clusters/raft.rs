@@ -6,6 +6,7 @@
     reason = "the error types are defined by openraft"
 )]
 
+mod backups;
 mod cluster;
 mod conformance;
 mod disk;
@@ -23,6 +24,9 @@ mod snapshots;
 mod store;
 mod stored;
 mod tcp;
+mod trouble;
+pub(crate) mod types;
+mod upgrades;
 
 use std::io::Cursor;
 

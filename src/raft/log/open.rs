@@ -38,11 +38,22 @@ pub(super) struct Contents<C: RaftTypeConfig> {
     pub(super) sizes: Sizes,
     /// The stored records of the cluster's data directories, as of when the file was opened.
     pub(super) ledger: Option<Ledger>,
+    /// The encoded types of the application, if it has recorded them.
+    pub(super) schema: Option<bytes::Bytes>,
     /// Where the log ended when the file was opened.
     pub(super) opened_at: LogPosition,
 }
 
 impl<C: RaftTypeConfig> Contents<C> {
+    pub(super) fn bytes_from(&self, index: u64) -> u64 {
+        let exists = self.last.as_ref().is_some_and(|last| index <= last.index);
+        if exists {
+            self.sizes.bytes_from(index)
+        } else {
+            0
+        }
+    }
+
     pub(super) fn end(&self) -> LogPosition {
         LogPosition {
             term: self
@@ -187,6 +198,7 @@ pub(super) fn read<C: RaftTypeConfig>(
         tail,
         sizes,
         ledger: ledger(db)?,
+        schema: record(db, disk::SCHEMA)?,
         opened_at: LogPosition::default(),
     };
     contents.opened_at = contents.end();

@@ -1,4 +1,4 @@
-//! The connection to a peer for one class of calls (control, log or snapshot). It opens on demand,
+//! The connection to a peer for one class of calls. It opens on demand,
 //! and reopens after failures.
 //!
 //! A separate task connects. A caller waits only until its own deadline, but the handshake
@@ -9,27 +9,31 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use aqueduct_net::tokio::Endpoint;
+use aqueduct_net::tokio::{Endpoint, Stream};
 use aqueduct_proto::time::Time;
 use aqueduct_rpc::internal::Backoff;
 use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::tokio::RpcClient;
-use aqueduct_rpc::msg::{ClientConfig, Health, Hello};
-use tokio::sync::watch;
+use aqueduct_rpc::msg::{ClientConfig, Health, Hello, RpcError};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
 
 use super::failure::{Failure, FailureHandling, FailureTracker};
 use super::shared_settings::difference;
-use super::{BACKOFF_MIN, lock};
+use super::{BACKOFF_MIN, lock, schema};
 use crate::identify::{Identifier, REFUSED};
 use crate::keys::NodeKeys;
+use crate::settings::Program;
 
 /// The limit on concurrent handshakes with an unresponsive peer.
 const HANDSHAKES_MAX: usize = 8;
 /// A peer that has not responded for this long is also tried from a new port, and again after each
 /// such time. A middlebox may be dropping only the flow between the two nodes' own ports.
 const NEW_PORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most forwarded calls in flight on a connection, which allows 256 calls. Further ones wait.
+const LINK_CALLS_MAX: usize = 240;
 
 /// The peer's address, and the settings for connecting to it.
 #[derive(Clone, Debug)]
@@ -38,6 +42,7 @@ pub(super) struct Target {
     pub(super) addr: String,
     pub(super) hello: Hello,
     pub(super) keys: NodeKeys,
+    pub(super) program: Option<Arc<dyn Program>>,
     pub(super) config: ClientConfig,
     /// The timeout for resolving the name and completing the handshake.
     pub(super) connect_timeout: Duration,
@@ -73,8 +78,15 @@ impl Target {
 
     async fn connect(self, to: Arc<[SocketAddr]>) -> Result<RpcClient, String> {
         let hello = self.hello.clone();
-        let opening = RpcClient::connect_from(&self.endpoint, &to[..], hello, self.config);
-        let client = opening.await.map_err(|error| error.to_string())?;
+        let local = self.endpoint.local_addr().map_err(|it| it.to_string())?;
+        // Members may be on different IP versions, and then need a socket of the peer's version.
+        let stream = match to.iter().any(|it| can_send(local, *it)) {
+            true => self.endpoint.connect(&to[..]).await,
+            false => Stream::connect_with(&to[..], self.endpoint.config()).await,
+        };
+        let stream = stream.map_err(|error| RpcError::NotSent(error.to_string()).to_string())?;
+        let client = RpcClient::over(stream, hello, self.config).await;
+        let client = client.map_err(|error| error.to_string())?;
         self.keys
             .check(&self.hello.expect_node, client.peer_key())?;
         match difference(&self.hello, &client.peer()) {
@@ -83,15 +95,33 @@ impl Target {
         }
     }
 
-    /// Connects, and performs the IDENTIFY exchange, in which the nodes check each other's data
-    /// directories.
+    /// Connects, checks the peer, and records the result.
     async fn open(&self) -> Result<RpcClient, String> {
         let opened = tokio::time::timeout(self.connect_timeout, self.clone().handshake()).await;
-        let client = opened.map_err(|_| "the handshake timed out".to_owned())??;
-        if let Some(identifier) = &self.identifier {
-            identifier.identify(&client, self.connect_timeout).await?;
-        }
-        Ok(client)
+        let opened = opened.unwrap_or_else(|_| Err("the handshake timed out".to_owned()));
+        let has_answered = opened.is_ok();
+        let checked = async { self.check(opened?).await }.await;
+        self.record_problem(checked.as_ref().err(), has_answered);
+        checked
+    }
+
+    /// Checks the peer's data directory (IDENTIFY) and its types.
+    async fn check(&self, client: RpcClient) -> Result<RpcClient, String> {
+        let timeout = self.connect_timeout;
+        let identified = async {
+            match &self.identifier {
+                Some(identifier) => identifier.identify(&client, timeout).await,
+                None => Ok(()),
+            }
+        };
+        let compared = async {
+            match &self.program {
+                Some(program) => program.check_peer(schema::ask(&client, timeout).await?.as_ref()),
+                None => Ok(()),
+            }
+        };
+        let (identified, compared) = tokio::join!(identified, compared);
+        identified.and(compared).map(|()| client)
     }
 
     fn admits(&self, client: &RpcClient) -> bool {
@@ -99,16 +129,18 @@ impl Target {
         identifier.is_none_or(|identifier| identifier.gate.admits(&client.peer()))
     }
 
-    fn record_problem(&self, problem: Option<&String>) {
+    /// Logs the start and the end of an outage, and each new reason to refuse a peer that answers.
+    fn record_problem(&self, problem: Option<&String>, has_answered: bool) {
         let before = std::mem::replace(&mut *lock(&self.problem), problem.cloned());
-        if let Some(why) =
-            problem.filter(|it| it.starts_with(REFUSED) && before.as_ref() != problem)
-        {
-            tracing::warn!(
-                "the node at {} is {}",
-                self.addr.escape_debug(),
-                why.escape_debug()
-            );
+        let addr = self.addr.escape_debug();
+        match problem.map(|it| (it.starts_with(REFUSED), it.escape_debug())) {
+            _ if before.as_ref() == problem => {}
+            None => tracing::info!("the node at {addr} is reachable"),
+            Some((true, why)) => tracing::warn!("the node at {addr} is {why}"),
+            Some((false, why)) if has_answered || before.is_none() => {
+                tracing::warn!("cannot connect to the node at {addr}: {why}");
+            }
+            Some(_) => {}
         }
     }
 
@@ -173,6 +205,12 @@ impl Target {
     }
 }
 
+/// Returns whether a socket at `local` can send to `to`. Only the IPv6 wildcard serves both versions.
+fn can_send(local: SocketAddr, to: SocketAddr) -> bool {
+    local.ip().to_canonical().is_ipv4() == to.ip().to_canonical().is_ipv4()
+        || (local.is_ipv6() && local.ip().is_unspecified())
+}
+
 #[derive(Clone, Debug)]
 enum Phase {
     /// No attempt starts before `until`. `why` is the last error.
@@ -199,6 +237,8 @@ pub(super) struct Connection {
     clock: TaskClock,
     phase: watch::Sender<Phase>,
     state: Mutex<State>,
+    /// Has a permit for each call that a link may have in flight.
+    pub(super) room: Arc<Semaphore>,
 }
 
 impl Connection {
@@ -208,6 +248,7 @@ impl Connection {
         Connection {
             target,
             clock,
+            room: Arc::new(Semaphore::new(LINK_CALLS_MAX)),
             phase: watch::Sender::new(Phase::Closed { until, why }),
             state: Mutex::new(State {
                 tracker: FailureTracker::default(),
@@ -274,7 +315,6 @@ impl Connection {
 
     async fn open(self: Arc<Self>) {
         let opened = self.target.open().await;
-        self.target.record_problem(opened.as_ref().err());
         let phase = match opened {
             Ok(client) => {
                 let mut state = self.lock();

@@ -1,4 +1,4 @@
-//! A state machine that a test can hold in the middle of a snapshot or a query.
+//! A state machine that a test can hold in the middle of a snapshot, a query or a command.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, mpsc};
@@ -16,9 +16,10 @@ pub(super) enum Step {
     /// The state is dropped, as when a snapshot replaces it.
     Replace,
     Query,
+    Apply,
 }
 
-/// Blocks a node's thread until it is dropped.
+/// Blocks a node's thread until it is dropped. A message makes [`Step::Decode`] fail instead.
 pub(super) type Held = mpsc::Sender<()>;
 
 #[derive(Default)]
@@ -37,13 +38,15 @@ impl Trap {
     }
 }
 
-fn pass(step: Step) {
+/// Returns false if the step must fail.
+fn pass(step: Step) -> bool {
     let armed = TRAP.with_borrow(|trap| trap.0.lock().unwrap().take_if(|it| it.0 == step));
     if let Some((_, reached)) = armed {
         let (held, released) = mpsc::channel();
         drop(reached.send(held));
-        let _ = released.recv();
+        return released.recv().is_err();
     }
+    true
 }
 
 #[derive(Clone, Default)]
@@ -58,7 +61,9 @@ impl Serialize for Trapped {
 
 impl<'de> Deserialize<'de> for Trapped {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        pass(Step::Decode);
+        if !pass(Step::Decode) {
+            return Err(serde::de::Error::custom("as commanded"));
+        }
         Journal::deserialize(deserializer).map(Trapped)
     }
 }
@@ -78,6 +83,7 @@ impl StateMachine for Trapped {
 
     fn apply(&mut self, index: u64, set: Set) -> Self::Response {
         assert!(self.0.applied.last().is_none_or(|(last, _)| *last < index));
+        pass(Step::Apply);
         self.0.apply(index, set)
     }
 
