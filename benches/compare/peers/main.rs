@@ -10,6 +10,7 @@
 //! * `connects`: the rate of connecting, exchanging one byte and closing.
 //! * `idle`: user memory, kernel memory and CPU time of 10,000 idle connections.
 //! * Server workloads over veth. `--help` lists them, starting with `thread-per-connection`.
+//! * RPC over veth, compared with bare frames on one TCP connection, starting with `calls-1`.
 //!
 //! Each round runs every variant once, in two new processes, and the receiver verifies every byte.
 //! The tables show the median and range over all rounds. `--scenario`, `--only`, `--rounds` and

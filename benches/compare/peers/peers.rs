@@ -3,12 +3,13 @@
 use std::io;
 use std::path::Path;
 
+use aqueduct::msg::tokio::RpcClient;
 use aqueduct::{BusyPoll, Config, EndpointConfig};
 use aqueduct_transports::settings::{Settings, pinned_keys};
 use aqueduct_transports::stream::{Peer, Tasks};
 use aqueduct_transports::{blocking, kernel, on_tokio, quic, tls};
 
-use crate::scenarios::{Scenario, Streams, Workloads};
+use crate::scenarios::{Calls, Framing, Scenario, Streams, Workloads};
 
 /// A transport in one configuration.
 pub(crate) struct Variant {
@@ -70,7 +71,14 @@ const TASK_LOADS: &[Scenario] = &[
     Scenario::Echo64,
     Scenario::Echo1000,
     Scenario::Echo10000,
+    Scenario::Echo16k,
     Scenario::Http,
+];
+const CALLS: &[Scenario] = &[
+    Scenario::Calls1,
+    Scenario::Calls8,
+    Scenario::Calls64,
+    Scenario::LargeCalls,
 ];
 
 /// All variants. The first one that runs a scenario is the baseline for that scenario.
@@ -88,6 +96,8 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("rustls over TCP, resumed", &[Scenario::Connects], |at| streams(tls::Tls::new(Settings::load_resuming(at)?))),
     variant("quinn", ALL, |at| streams(quic::Quic::new(Tasks::tokio()?, Settings::load(at)?)?)).under(&[Scenario::Echo64, Scenario::Echo1000]),
     variant("quinn, one thread", IN_TURN, |at| streams(quic::Quic::new(Tasks::tokio_on_one_thread()?, Settings::load(at)?)?)),
+    variant("framing on TCP", CALLS, |_| Ok(Calls::<Framing>::boxed())),
+    variant("aqueduct RPC", CALLS, |_| Ok(Calls::<RpcClient>::boxed())),
 ];
 
 const fn variant(name: &'static str, scenarios: &'static [Scenario], make: Make) -> Variant {

@@ -1,6 +1,7 @@
 //! The workloads, written once for all stream transports.
 
 mod bulk;
+mod calls;
 mod connects;
 mod idle;
 mod incast;
@@ -21,6 +22,7 @@ use aqueduct_benchkit::pattern::Pattern;
 use aqueduct_benchkit::peer::announce;
 use aqueduct_transports::stream::{Buffer, Peer, READ_MAX, Stream, Tasks, read_exact};
 
+pub(crate) use self::calls::{Calls, Framing};
 use self::requests::Protocol;
 use crate::system;
 
@@ -52,6 +54,9 @@ pub(crate) enum Scenario {
     /// Echo of 256 bytes on 10,000 connections
     #[value(name = "echo-10000")]
     Echo10000,
+    /// Echo of 16 KiB on one connection
+    #[value(name = "echo-16k")]
+    Echo16k,
     /// HTTP/1.1 requests to axum on 64 connections
     Http,
     /// Unbuffered writes of 20 bytes, without `nodelay`
@@ -59,6 +64,17 @@ pub(crate) enum Scenario {
     /// 1,000 requests per second on one connection
     #[value(name = "paced-1000")]
     Paced1000,
+    /// Calls of 100 bytes, one at a time
+    #[value(name = "calls-1")]
+    Calls1,
+    /// Calls of 100 bytes from 8 tasks, on one connection
+    #[value(name = "calls-8")]
+    Calls8,
+    /// Calls of 100 bytes from 64 tasks, on one connection
+    #[value(name = "calls-64")]
+    Calls64,
+    /// Calls of 4 MiB, one at a time
+    LargeCalls,
 }
 
 impl Scenario {
@@ -181,7 +197,7 @@ impl<P: Peer> Workloads for Streams<P> {
         }
         if scenario.is_server_load() {
             let read_max = match scenario {
-                Scenario::Incast | Scenario::SmallWrites => READ_MAX,
+                Scenario::Incast | Scenario::SmallWrites | Scenario::Echo16k => READ_MAX,
                 _ => requests::READ_MAX,
             };
             return tasks.run(spawn_for_each(peer, listener, served, read_max));
@@ -207,12 +223,20 @@ impl<P: Peer> Workloads for Streams<P> {
             Scenario::Idle => tasks.run(idle::rest(peer, server, amount.idle)),
             Scenario::ThreadPerConnection => tasks.run(requests::reconnect(peer, server, time)),
             Scenario::Incast => incast::run(&peer, server, amount),
-            Scenario::Echo64 => requests::saturate(&peer, server, Protocol::Echo, 64, time),
-            Scenario::Echo1000 => requests::saturate(&peer, server, Protocol::Echo, 1_000, time),
-            Scenario::Echo10000 => requests::saturate(&peer, server, Protocol::Echo, 10_000, time),
+            Scenario::Echo64 => requests::saturate(&peer, server, Protocol::SHORT_ECHO, 64, time),
+            Scenario::Echo1000 => {
+                requests::saturate(&peer, server, Protocol::SHORT_ECHO, 1_000, time)
+            }
+            Scenario::Echo10000 => {
+                requests::saturate(&peer, server, Protocol::SHORT_ECHO, 10_000, time)
+            }
+            Scenario::Echo16k => requests::saturate(&peer, server, Protocol::LONG_ECHO, 1, time),
             Scenario::Http => requests::saturate(&peer, server, Protocol::Http, 64, time),
             Scenario::SmallWrites => tasks.run(small_writes::send(peer, server, time)),
             Scenario::Paced1000 => tasks.run(requests::pace(peer, server, 1_000, time)),
+            Scenario::Calls1 | Scenario::Calls8 | Scenario::Calls64 | Scenario::LargeCalls => {
+                Err(io::ErrorKind::Unsupported.into())
+            }
         }
     }
 }

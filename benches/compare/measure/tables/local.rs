@@ -59,6 +59,7 @@ const BLOCKING: Pair = ["aqueduct", "kernel TCP, cubic"];
 const NO_SPIN: Pair = ["aqueduct, no spin", "kernel TCP, cubic"];
 const USUAL_BUFFER: Pair = ["aqueduct, tokio, stock", "tokio TCP"];
 const TOKIO: Pair = ["aqueduct, tokio", "tokio TCP"];
+const RPC: Pair = ["aqueduct RPC", "framing on TCP"];
 
 #[rustfmt::skip]
 const PLAINTEXT_ROWS: &[(Workload, Pair)] = &[
@@ -76,6 +77,9 @@ const PLAINTEXT_ROWS: &[(Workload, Pair)] = &[
     (Workload("With the usual socket buffer, 1,000", "echo-1000", "a second", Higher), USUAL_BUFFER),
     (Workload("With the usual socket buffer, 10,000", "echo-10000", "a second", Higher), USUAL_BUFFER),
     (Workload("axum requests/s, 64 connections", "http", "a second", Higher), TOKIO),
+    (Workload("tokio RPC of 100 B or bare frames on TCP, CPU µs", "calls-1", "CPU us", Lower), RPC),
+    (Workload("The same, 64 callers", "calls-64", "CPU us", Lower), RPC),
+    (Workload("The same, one caller and 4 MiB", "large-calls", "CPU us", Lower), RPC),
     (Workload("CPU µs per request at 1,000/s", "paced-1000", "CPU us", Lower), BLOCKING),
     (Workload("CPU µs per 20 B write", "small-writes", "CPU us", Lower), BLOCKING),
     (Workload("128 processes upload, CPU s/GiB", "incast", "CPU s/GiB", Lower), BLOCKING),

@@ -18,10 +18,8 @@ use bytes::Bytes;
 use super::usage::{Meter, Usage};
 use super::{Figures, figures, pause, request, wrong};
 
-/// The size of a request under full load.
-const MESSAGE: usize = 256;
-/// The read size. It exceeds every message, so a read never fills the buffer. tokio's TCP then
-/// knows that the socket is empty, and saves a system call.
+/// The read size for short messages. It exceeds each of them, so a read never fills the buffer.
+/// tokio's TCP then knows that the socket is empty, and saves a system call.
 pub(super) const READ_MAX: usize = 1_024;
 /// The size of a request in the paced and connection-per-request scenarios.
 const SHORT_MESSAGE: usize = 64;
@@ -30,8 +28,13 @@ const HTTP_BODY: &str = "Hello from the other namespace.";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
-    Echo,
+    Echo { len: usize },
     Http,
+}
+
+impl Protocol {
+    pub(super) const SHORT_ECHO: Protocol = Protocol::Echo { len: 256 };
+    pub(super) const LONG_ECHO: Protocol = Protocol::Echo { len: 16 << 10 };
 }
 
 pub(super) fn router() -> Router {
@@ -39,8 +42,9 @@ pub(super) fn router() -> Router {
 }
 
 pub(super) async fn echo(mut stream: impl Stream, buffer: &mut Buffer) -> io::Result<()> {
+    let most = buffer.space.len();
     loop {
-        let part = Bytes::copy_from_slice(stream.read(buffer, READ_MAX).await?);
+        let part = Bytes::copy_from_slice(stream.read(buffer, most).await?);
         if part.is_empty() {
             return Ok(());
         }
@@ -65,7 +69,8 @@ impl<S: Stream> Client<S> {
     }
 
     async fn read_more(&mut self) -> io::Result<()> {
-        let part = self.stream.read(&mut self.buffer, READ_MAX).await?;
+        let most = self.buffer.space.len();
+        let part = self.stream.read(&mut self.buffer, most).await?;
         if part.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -163,14 +168,15 @@ pub(super) fn saturate<P: Peer>(
     let own = peer.clone();
     let measured = peer.tasks().run(async move {
         let mut meter = match protocol {
-            Protocol::Echo => Some(Meter::connect(&*own, server).await?),
+            Protocol::Echo { .. } => Some(Meter::connect(&*own, server).await?),
             Protocol::Http => None,
         };
         let idle = read_meter(&mut meter).await?;
         let mut clients = Vec::new();
         for _ in 0..connections {
             let mut client = Client::new(own.connect(server).await?);
-            if protocol == Protocol::Echo {
+            if let Protocol::Echo { len } = protocol {
+                client.buffer = Buffer::new(READ_MAX.max(2 * len));
                 client.begin_echo(b"first").await?;
             }
             clients.push(client);
@@ -219,7 +225,7 @@ async fn repeat(
     loop {
         let number = done.fetch_add(1, Ordering::Relaxed);
         match protocol {
-            Protocol::Echo => client.echo(pattern.bytes(number, 0, MESSAGE)).await?,
+            Protocol::Echo { len } => client.echo(pattern.bytes(number, 0, len)).await?,
             Protocol::Http => client.get().await?,
         }
     }
