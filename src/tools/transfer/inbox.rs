@@ -125,7 +125,7 @@ impl Inbox {
             });
         }
         let claim = Claim {
-            is_new: target.status().is_err(),
+            is_new: matches!(target.exists(), Ok(false)),
             target,
             part: within.child(name.partial()),
             legacy: within.child(name.legacy_partial()),
@@ -139,7 +139,7 @@ impl Inbox {
             spellings.check(&claim.target)?;
         }
         if !entry.may_exist {
-            claim.check_free()?;
+            claim.check_was_free()?;
         }
         Ok(claim)
     }
@@ -303,6 +303,14 @@ impl Claim {
         }
     }
 
+    /// Like [`Claim::check_free`], but relies on what the claim has just found.
+    pub(crate) fn check_was_free(&self) -> Result<(), Failure> {
+        match self.is_new {
+            true => Ok(()),
+            false => self.check_free(),
+        }
+    }
+
     /// Fails if the file exists and may not be replaced.
     pub(crate) fn check_free(&self) -> Result<(), Failure> {
         let failed = |source| Failure::updating(&self.target.path(), source);
@@ -330,8 +338,9 @@ impl Claim {
     /// a length of `size` bytes, and a sender that lets an identical file count as delivered.
     /// Returns `None` if an earlier transfer has started to overwrite the file.
     pub(crate) fn existing(&self, size: u64) -> Option<Candidate> {
-        let is_replaced = self.inbox.overwrite && self.part.status().is_ok();
-        (self.may_exist && !is_replaced).then(|| Candidate::examine(&self.target, size..=size))?
+        let is_replaced = || self.inbox.overwrite && self.part.status().is_ok();
+        (self.may_exist && !self.is_new && !is_replaced())
+            .then(|| Candidate::examine(&self.target, size..=size))?
     }
 
     /// Opens the partial file. Its initial content is `prefix`, which the sender must have

@@ -459,7 +459,7 @@ impl<'s> Reader<'s> {
         claim.hold_for(self.shared.stream);
         let mut candidate = size.and_then(|size| claim.existing(size));
         if candidate.is_none() {
-            claim.check_free()?;
+            claim.check_was_free()?;
             candidate = size
                 .filter(|_| entry.resume)
                 .and_then(|size| claim.candidate(size));

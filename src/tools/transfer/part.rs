@@ -108,9 +108,10 @@ impl Part {
     /// An earlier partial file is unlinked instead of truncated, so that its other hard links keep
     /// their content. Anything else at `place` is left alone and causes `AlreadyExists`.
     pub(crate) fn create(place: &Place, mode: u16) -> io::Result<Part> {
-        remove_stale(place)?;
         let mode = mode & 0o777 | 0o600;
-        Ok(Part::new(place.open(Access::Create { mode })?, true))
+        let create = || place.open(Access::Create { mode });
+        let file = create().or_else(|_| remove_stale(place).and_then(|()| create()))?;
+        Ok(Part::new(file, true))
     }
 
     pub(crate) fn stdout() -> io::Result<Part> {

@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -25,12 +25,28 @@ const SEARCH: OFlags = DIRECTORY;
 impl Place {
     /// Calls `act` with the entry's directory and name.
     fn at<T>(&self, act: impl Fn(&OwnedFd, &OsStr) -> Result<T, Errno>) -> Result<T, Errno> {
+        let (parent, name) = self.split();
+        retry_on_intr(|| act(&open_beneath(&self.inbox, parent)?, name))
+    }
+
+    /// Calls `act` with the directory and name of this entry, and those of `other`.
+    fn at_both<T>(
+        &self,
+        other: &Place,
+        act: impl Fn(&OwnedFd, &OsStr, &OwnedFd, &OsStr) -> Result<T, Errno>,
+    ) -> Result<T, Errno> {
+        let (parent, new) = other.split();
+        self.at(
+            |at, old| match (&self.inbox, self.split().0) == (&other.inbox, parent) {
+                true => act(at, old, at, new),
+                false => other.at(|to, new| act(at, old, to, new)),
+            },
+        )
+    }
+
+    fn split(&self) -> (&Path, &OsStr) {
         let parent = self.relative.parent().unwrap_or(Path::new(""));
-        let name = self.relative.file_name().unwrap_or(OsStr::new("."));
-        retry_on_intr(|| {
-            let inbox = fs::open(&*self.inbox, SEARCH, Mode::empty())?;
-            act(&open_beneath(inbox, parent)?, name)
-        })
+        (parent, self.relative.file_name().unwrap_or(OsStr::new(".")))
     }
 
     fn open_with(&self, flags: OFlags, mode: u16) -> io::Result<File> {
@@ -104,7 +120,7 @@ impl Place {
     }
 
     pub(crate) fn rename(&self, to: &Place) -> io::Result<()> {
-        Ok(self.at(|at, old| to.at(|to, new| fs::renameat(at, old, to, new)))?)
+        Ok(self.at_both(to, |at, old, to, new| fs::renameat(at, old, to, new))?)
     }
 
     /// Fails if `to` exists. Unlike a link and an unlink, this raises the `IN_MOVED_TO` of
@@ -112,12 +128,16 @@ impl Place {
     #[cfg(any(target_os = "linux", target_vendor = "apple"))]
     pub(super) fn rename_exclusively(&self, to: &Place) -> io::Result<()> {
         let flags = fs::RenameFlags::NOREPLACE;
-        Ok(self.at(|at, old| to.at(|to, new| fs::renameat_with(at, old, to, new, flags)))?)
+        Ok(self.at_both(to, |at, old, to, new| {
+            fs::renameat_with(at, old, to, new, flags)
+        })?)
     }
 
     /// Gives the file the further name `to`.
     pub(crate) fn hard_link(&self, to: &Place) -> io::Result<()> {
-        Ok(self.at(|at, old| to.at(|to, new| fs::linkat(at, old, to, new, AtFlags::empty())))?)
+        Ok(self.at_both(to, |at, old, to, new| {
+            fs::linkat(at, old, to, new, AtFlags::empty())
+        })?)
     }
 
     pub(crate) fn create_symlink(&self, target: &OsStr) -> io::Result<()> {
@@ -145,14 +165,14 @@ impl Place {
     }
 }
 
-fn open_beneath(inbox: OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {
-    // Linux 5.6 walks any depth in one call.
-    #[cfg(target_os = "linux")]
-    if path.iter().nth(1).is_some() {
-        let resolve = fs::ResolveFlags::BENEATH | fs::ResolveFlags::NO_SYMLINKS;
-        if let Ok(directory) = fs::openat2(&inbox, path, SEARCH, Mode::empty(), resolve) {
-            return Ok(directory);
-        }
+/// Opens the directory `path` below `inbox`. Only `inbox` may lead through links.
+fn open_beneath(inbox: &Path, path: &Path) -> Result<OwnedFd, Errno> {
+    if let Some(directory) = open_without_links(fs::CWD, &inbox.join(path)) {
+        return Ok(directory);
+    }
+    let inbox = fs::open(inbox, SEARCH, Mode::empty())?;
+    if let Some(directory) = open_without_links(inbox.as_fd(), path) {
+        return Ok(directory);
     }
     path.iter().try_fold(inbox, |at, name| {
         match fs::openat(at, name, SEARCH | OFlags::NOFOLLOW, Mode::empty()) {
@@ -161,6 +181,25 @@ fn open_beneath(inbox: OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {
             opened => opened,
         }
     })
+}
+
+/// Opens a directory at any depth in one call, which needs Linux 5.6 and a path without links.
+#[cfg_attr(
+    not(target_os = "linux"),
+    expect(unused_variables, reason = "only Linux has the call")
+)]
+fn open_without_links(at: BorrowedFd<'_>, path: &Path) -> Option<OwnedFd> {
+    #[cfg(target_os = "linux")]
+    return fs::openat2(
+        at,
+        path,
+        SEARCH,
+        Mode::empty(),
+        fs::ResolveFlags::NO_SYMLINKS,
+    )
+    .ok();
+    #[cfg(not(target_os = "linux"))]
+    None
 }
 
 fn bits(mode: u16) -> Mode {
@@ -213,6 +252,21 @@ mod tests {
                 [b"old", b"new"]
             );
         }
+    }
+
+    #[test]
+    fn inbox_may_be_a_link() {
+        let directory = tempfile::tempdir().unwrap();
+        let [real, link] = ["real", "link"].map(|it| directory.path().join(it));
+        fs::create_dir_all(real.join("a/b")).unwrap();
+        std::os::unix::fs::symlink(&real, &link).unwrap();
+        std::os::unix::fs::symlink("a", real.join("alias")).unwrap();
+        let inbox = Place::inbox(link);
+        let [file, aliased] = ["a", "alias"].map(|it| inbox.child(it).child("b").child("file"));
+        file.open(Access::Create { mode: 0o600 }).unwrap();
+        assert!(aliased.status().is_err());
+        file.rename(&inbox.child("top")).unwrap();
+        assert!(real.join("top").is_file());
     }
 
     #[test]
