@@ -24,10 +24,6 @@ use crate::error::{blocked_error, failed, invalid, read_error, write_error};
 use crate::runtime::{self, Blocked, ConnectionRef, Side};
 use crate::stream::begin;
 
-/// The most bytes that one [`Stream::try_read_buf`] reads, because it copies through a stack
-/// buffer.
-const TRY_READ_BUF_MAX: usize = 1 << 14;
-
 /// A reliable byte stream over UDP, like `tokio::net::TcpStream`.
 ///
 /// It implements [`AsyncRead`] and [`AsyncWrite`], with the cancel safety that tokio documents for
@@ -174,16 +170,14 @@ impl Stream {
         Ok(read_rest(self.conn(), bufs, first))
     }
 
-    /// Like `try_read`, but advances `buf`. Reads at most 16 KiB.
+    /// Like `try_read`, but fills the spare capacity of `buf` and advances it. Reads at most
+    /// 256 KiB.
     ///
     /// # Errors
     /// As `try_read`.
     pub fn try_read_buf<B: BufMut>(&self, buf: &mut B) -> io::Result<usize> {
-        let mut bytes = [0; TRY_READ_BUF_MAX];
-        let most = buf.remaining_mut().min(bytes.len());
-        let len = self.try_read(&mut bytes[..most])?;
-        buf.put_slice(&bytes[..len]);
-        Ok(len)
+        let most = buf.chunk_mut().len().min(STEP_MAX);
+        self.try_reading(|connection| connection.read_parts(most, |part| buf.put_slice(part)))
     }
 
     /// Copies available data without consuming it or waiting.

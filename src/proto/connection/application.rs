@@ -95,7 +95,26 @@ impl Connection {
         if buf.is_empty() {
             return Ok(0);
         }
-        match self.buffers.receiver.read(buf) {
+        let read = self.buffers.receiver.read(buf);
+        self.on_read(read)
+    }
+
+    /// Like [`Connection::read`], but passes up to `max` bytes to `put`, in parts. Their
+    /// destination thus need not be initialized.
+    ///
+    /// # Errors
+    /// As [`Connection::read`].
+    pub fn read_parts(&mut self, max: usize, put: impl FnMut(&[u8])) -> Result<usize, ReadError> {
+        if max == 0 {
+            return Ok(0);
+        }
+        let read = self.buffers.receiver.read_parts(max, put);
+        self.on_read(read)
+    }
+
+    #[inline(always)]
+    fn on_read(&mut self, read: Result<usize, NoData>) -> Result<usize, ReadError> {
+        match read {
             Ok(read) => {
                 self.recheck_stall(self.latest);
                 Ok(read)

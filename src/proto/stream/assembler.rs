@@ -226,16 +226,23 @@ impl Assembler {
         let end = self.slab_refs.next_lendable(start, end).unwrap_or(end);
         let len = end.len_since(start);
         let mut bytes = Vec::with_capacity(len);
+        self.read_parts(len, |part| bytes.extend_from_slice(part));
+        bytes.into()
+    }
+
+    /// Passes up to `max` in-order bytes to `put`, in parts, and returns their number.
+    pub fn read_parts(&mut self, max: usize, mut put: impl FnMut(&[u8])) -> usize {
+        let (start, len) = (self.read_offset, max.min(self.unread()));
         let chunks = &self.chunks;
         self.slab_refs.walk(
             start,
-            end,
-            &mut bytes,
-            |bytes, part| bytes.extend_from_slice(part),
-            |bytes, from, to| chunks.append_to(from, to.len_since(from), bytes),
+            start.plus_len(len),
+            &mut put,
+            |put, part| put(part),
+            |put, from, to| chunks.slices(from, to.len_since(from)).for_each(put),
         );
         self.consume(len);
-        bytes.into()
+        len
     }
 
     /// Reads up to `max` in-order bytes without copying. Returns `None` unless the next bytes are

@@ -118,15 +118,8 @@ impl ChunkStore {
         }
     }
 
-    /// Appends `len` stored bytes to `buf` without consuming them.
-    pub(super) fn append_to(&self, from: Offset, len: usize, buf: &mut Vec<u8>) {
-        for part in self.slices(from, len) {
-            buf.extend_from_slice(part);
-        }
-    }
-
     /// Iterates over `len` bytes starting at `from`, with one slice per chunk.
-    fn slices(&self, from: Offset, len: usize) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn slices(&self, from: Offset, len: usize) -> impl Iterator<Item = &[u8]> {
         let distance = from.len_since(self.base);
         let mut index = distance / CHUNK_BYTES;
         let mut at = distance % CHUNK_BYTES;

@@ -98,11 +98,26 @@ impl Receiver {
     #[inline]
     pub(crate) fn read(&mut self, buf: &mut [u8]) -> Result<usize, NoData> {
         let read = self.buffer.read(buf);
-        if read == 0 {
+        self.on_read(read)
+    }
+
+    /// Passes up to `max` bytes to `put`. `max` must not be 0.
+    pub(crate) fn read_parts(
+        &mut self,
+        max: usize,
+        put: impl FnMut(&[u8]),
+    ) -> Result<usize, NoData> {
+        let read = self.buffer.read_parts(max, put);
+        self.on_read(read)
+    }
+
+    #[inline]
+    fn on_read(&mut self, len: usize) -> Result<usize, NoData> {
+        if len == 0 {
             return Err(self.no_data());
         }
         self.discard_after_shutdown();
-        Ok(read)
+        Ok(len)
     }
 
     /// Reads up to `max` bytes, which must not be 0. They may share their receive buffer, unless memory
@@ -113,11 +128,7 @@ impl Receiver {
             false => self.buffer.lend(max, |slab| account.lend(slab)),
         };
         let read = lent.unwrap_or_else(|| self.buffer.read_bytes(max));
-        if read.is_empty() {
-            return Err(self.no_data());
-        }
-        self.discard_after_shutdown();
-        Ok(read)
+        self.on_read(read.len()).map(|_| read)
     }
 
     /// Like [`Receiver::read`], but does not consume the data.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use aqueduct::Delivered;
 use aqueduct::tokio::Stream;
+use aqueduct_testkit::random::Random;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 
 use crate::{in_each_flavor, pair};
@@ -30,6 +32,28 @@ fn eof_sets_read_closed_readiness() {
         assert_eq!(server.try_read(&mut buf).unwrap(), 0);
         let ready = server.ready(Interest::WRITABLE).await.unwrap();
         assert!(ready.is_writable() && !ready.is_write_closed());
+    });
+}
+
+#[test]
+fn try_read_buf_fills_the_spare_capacity_and_no_more() {
+    in_each_flavor(|| async {
+        let (mut client, server) = pair().await;
+        let mut received = Vec::with_capacity(40_000);
+        let empty = server.try_read_buf(&mut received).unwrap_err();
+        assert_eq!(empty.kind(), ErrorKind::WouldBlock);
+        let data = Random::new(131).bytes(50_000);
+        client.write_all(&data).await.unwrap();
+        client.wait_delivered(Delivered::Acked).await.unwrap();
+        received.push(7);
+        assert_eq!(server.try_read_buf(&mut received).unwrap(), 39_999);
+        assert_eq!(server.try_read_buf(&mut &mut [0; 0][..]).unwrap(), 0);
+        received.reserve(20_000);
+        assert_eq!(server.try_read_buf(&mut received).unwrap(), 10_001);
+        assert!(received[0] == 7 && received[1..] == data);
+        client.shutdown().await.unwrap();
+        assert_eq!(server.peek(&mut [0]).await.unwrap(), 0);
+        assert_eq!(server.try_read_buf(&mut received).unwrap(), 0);
     });
 }
 
