@@ -655,3 +655,32 @@ async fn call_to_a_server_that_has_given_up_on_its_pings_may_be_retried() {
     let error = call.await.unwrap().unwrap_err();
     assert!(!error.maybe_executed(), "{error}");
 }
+
+/// On one worker the order of the tasks is fixed, and a woken task runs next.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn callers_that_are_woken_together_share_their_next_write() {
+    const CALLERS: u64 = 8;
+    let count = |data: &[u8], body: &[u8]| data.windows(5).filter(|it| *it == body).count() as u64;
+    let peer = async move {
+        let (ours, mut theirs) = duplex(PIPE);
+        theirs.write_all(&hello()).await.unwrap();
+        let client = over(ours, Hello::default()).await.unwrap();
+        for _ in 0..CALLERS {
+            let client = client.clone();
+            tokio::spawn(async move {
+                let response = client.call(ECHO, "first".into()).await.unwrap();
+                client.call(ECHO, response).await
+            });
+        }
+        let mut received = Vec::with_capacity(PIPE);
+        while count(&received, b"first") < CALLERS {
+            theirs.read_buf(&mut received).await.unwrap();
+        }
+        let responses =
+            Vec::from_iter((0..CALLERS).flat_map(|it| frame(2, 0, 2 * it + 1, b"again")));
+        theirs.write_all(&responses).await.unwrap();
+        theirs.read_buf(&mut received).await.unwrap();
+        count(&received, b"again")
+    };
+    assert_eq!(tokio::spawn(peer).await.unwrap(), CALLERS);
+}

@@ -32,10 +32,12 @@ impl Session {
     }
 
     /// Like [`Session::handle_bytes`], but borrows the driver's read buffer to avoid a copy. An
-    /// incomplete frame is left in `input`, and the driver must append to it.
-    pub(in crate::msg) fn handle_input(&mut self, now: Time, input: &mut BytesMut) {
+    /// incomplete frame is left in `input`, and the driver must append to it. Returns the number of
+    /// requests and responses that have begun.
+    pub(in crate::msg) fn handle_input(&mut self, now: Time, input: &mut BytesMut) -> usize {
         if self.is_closed() {
-            return input.clear();
+            input.clear();
+            return 0;
         }
         self.parser.take(input);
         self.handle_bytes(now, &[]);
@@ -43,6 +45,8 @@ impl Session {
         if !self.is_input_paused {
             *input = self.parser.give_back();
         }
+        let is_call = |it: &&Event| matches!(it, Event::Request(_) | Event::Response { .. });
+        self.events.iter().filter(is_call).count()
     }
 
     /// Handles complete frames until too many responses are queued.

@@ -63,6 +63,11 @@ pub(super) struct Driver<S> {
     is_unwritable: bool,
     /// The stream has failed in both directions.
     is_broken: bool,
+    /// The latest input with a request or response had several. The tasks that it has woken are
+    /// likely to queue frames at about the same time.
+    expects_frames: bool,
+    /// The previous poll has let those tasks run, so this one must not.
+    has_yielded: bool,
 }
 
 /// Wakes the task at the session's next deadline.
@@ -108,6 +113,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             linger: None,
             is_unwritable: false,
             is_broken: false,
+            expects_frames: false,
+            has_yielded: false,
+        }
+    }
+
+    /// Returns whether the tasks that are ready should run before the next write. tokio runs a
+    /// woken task next, so each frame would otherwise get a write of its own.
+    fn awaits_frames(&self) -> bool {
+        self.expects_frames && {
+            let session = &self.connection.lock().core.session;
+            session.has_output() && session.queued() == 0
         }
     }
 
@@ -205,8 +221,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             Poll::Ready(Ok(0)) => self.connection.close("the peer has closed the connection"),
             Poll::Ready(Ok(_)) => {
                 let input = &mut self.input;
-                self.connection
-                    .with(|core, now| core.session.handle_input(now, input));
+                let calls =
+                    (self.connection).with(|core, now| core.session.handle_input(now, input));
+                if calls > 0 {
+                    self.expects_frames = calls > 1;
+                }
             }
             Poll::Ready(Err(error)) => self.fail(&error.to_string()),
             Poll::Pending => return false,
@@ -269,6 +288,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Driver<S> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let driver = &mut *self;
+        driver.has_yielded = !driver.has_yielded && driver.awaits_frames();
+        if driver.has_yielded {
+            // `yield_now` would tie this task to its thread, which a handler or a caller may block.
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         driver.connection.register_driver(cx);
         for _ in 0..ROUNDS_MAX {
             let made_progress = driver.round(cx);
