@@ -4,6 +4,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::ext::{EXT_BYTES_MAX, Ext};
+use super::flow::CHUNK_BYTES;
 use super::frame_error::FrameError;
 
 /// The size of the fixed frame header in bytes.
@@ -222,9 +223,7 @@ impl Parser {
             if self.buffer.len() < whole {
                 return Ok(None);
             }
-            // Copy the frame, so that a small payload does not keep the whole input buffer alive.
-            let mut frame = Bytes::copy_from_slice(&self.buffer[..whole]);
-            self.buffer.advance(whole);
+            let mut frame = self.split_frame(whole);
             let (kind, flags) = (frame.get_u8(), frame.get_u8());
             let (method, _, id) = (frame.get_u16(), frame.get_u32(), frame.get_u64());
             let Some(kind) = Kind::of(kind) else {
@@ -246,6 +245,19 @@ impl Parser {
             }));
         }
         Ok(None)
+    }
+
+    /// Removes the first `len` bytes, which are one frame.
+    ///
+    /// A payload that shares the input buffer keeps all of it alive. So only a full chunk does,
+    /// which is copied into its body before the next read.
+    fn split_frame(&mut self, len: usize) -> Bytes {
+        if len >= CHUNK_BYTES && Kind::of(self.buffer[0]) == Some(Kind::Chunk) {
+            return self.buffer.split_to(len).freeze();
+        }
+        let frame = Bytes::copy_from_slice(&self.buffer[..len]);
+        self.buffer.advance(len);
+        frame
     }
 
     /// Returns the lengths of the first frame, or `None` if its header is incomplete. An oversized

@@ -47,11 +47,12 @@ impl RecvBuffer {
         self.append(data);
     }
 
+    /// Copies `data`, which may share the connection's read buffer.
     fn append(&mut self, data: Bytes) {
         match self.chunks.back_mut() {
             _ if data.is_empty() => {}
             Some(last) if last.len() + data.len() <= CHUNK_BYTES => last.extend_from_slice(&data),
-            _ => self.chunks.push_back(data.into()),
+            _ => self.chunks.push_back(data[..].into()),
         }
     }
 

@@ -100,6 +100,15 @@ fn one_byte_chunks_are_coalesced() {
     );
 }
 
+#[test]
+fn unread_chunk_does_not_retain_the_read_buffer() {
+    let chunk = Bytes::from(vec![7; 64 << 10]).slice(..16 << 10);
+    let mut buffer = RecvBuffer::default();
+    buffer.push(chunk);
+    assert_eq!(buffer.chunks[0], [7; 16 << 10][..]);
+    assert_eq!(buffer.chunks[0].capacity(), 16 << 10);
+}
+
 /// The size limit also applies to a response that consists of one frame followed by END.
 #[test]
 fn oversized_streamed_response_fails_even_in_a_single_frame() {
