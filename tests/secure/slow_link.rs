@@ -106,7 +106,8 @@ fn random_loss_does_not_slow_many_connections() {
         )
         .1
     };
-    let seconds = mean(tier(40, 160), run);
+    // A few seeds in a hundred take several seconds, so the mean needs many.
+    let seconds = mean(tier(80, 160), run);
     assert!(seconds < 1.0, "{seconds}");
 }
 
