@@ -188,7 +188,7 @@ impl Driver {
             Op::Read(len) => drop(connection.read(&mut vec![0; usize::from(*len)])),
             Op::Peek(len) => drop(connection.peek(&mut vec![0; usize::from(*len)])),
             Op::SendDatagram(len) => {
-                drop(connection.send_datagram(self.now, &vec![7; usize::from(*len)]));
+                let _ = connection.send_datagram(self.now, &vec![7; usize::from(*len)]);
             }
             Op::RecvDatagram => drop(connection.recv_datagram()),
             Op::ShutdownWrite => connection.shutdown_write(),

@@ -62,7 +62,8 @@ impl Backup {
 
     /// Writes the backup to `path`, unless that holds anything but an earlier one. This blocks.
     pub(super) fn save(self, path: &Path) -> io::Result<()> {
-        let draft = Draft::create(path, MAGIC)?;
+        let named = |it: io::Error| io::Error::new(it.kind(), format!("{}: {it}", path.display()));
+        let draft = Draft::create(path, MAGIC).map_err(named)?;
         write(self.founding_id, &self.head, self.machine, &draft.file)?;
         draft.check_is_successor(origin)?;
         draft.publish()
