@@ -114,8 +114,8 @@ pub const RESUMED_WINDOW_MAX: u64 = 256 << 10;
 pub const REPAIR_BLOCK_BYTES_MAX: usize = 32 << 20;
 /// The most bytes that a receiver retains after they are read, to decode FEC blocks.
 pub const REPAIR_HISTORY_BYTES_MAX: usize = 1 << 20;
-/// The most FEC blocks that one connection decodes per second. Each takes up to about 1 ms of CPU
-/// time. A long block counts once more for each 2 MiB.
+/// The most FEC blocks that one connection decodes per second, which bounds its CPU time. A long block
+/// counts once more for each 2 MiB.
 pub const REPAIR_DECODES_PER_SECOND: u32 = 100;
 
 /// Adds up the sizes of live allocations, each given as a number of items and the size of one. They

@@ -64,10 +64,12 @@ impl Block {
         };
         if self.len <= SHORT_BYTES_MAX && self.cells <= SHORT_CELLS_MAX {
             for from in (0..self.cells).step_by(32) {
-                let (bits, count) = (draw(), (self.cells - from).min(32));
-                (0..count)
-                    .filter(|it| bits >> it & 1 == 1)
-                    .for_each(|it| visit(from + it));
+                let mut bits = draw() & (0xFFFF_FFFF >> (from + 32).saturating_sub(self.cells));
+                // A test of each bit would be mispredicted half of the time.
+                while bits != 0 {
+                    visit(from + usize::try_from(bits.trailing_zeros()).expect("it is below 32"));
+                    bits &= bits - 1;
+                }
             }
             return;
         }
