@@ -3,6 +3,6 @@
 mod files;
 mod transfer;
 
-pub(crate) use self::files::Patience;
+pub(crate) use self::files::DescriptorWait;
 pub use files::{CURRENT, SnapshotDir, TempFile};
 pub use transfer::{Transfer, is_intact};

@@ -74,7 +74,7 @@ struct Call {
     failures: Failures,
     /// One more than the attempts that a follower has failed to forward. Each makes the search wait
     /// longer for the leader, because that follower's release may not forward at all.
-    patience: u32,
+    grace_multiple: u32,
 }
 
 /// The source of a failure, in ascending order of priority. A call that fails reports its most
@@ -388,15 +388,15 @@ impl Router {
         let method = call.method | if forwards { FORWARD } else { 0 };
         let sending = self.nodes.call(address, method, call.body.clone(), wait);
         // A slow request gains nothing by moving from one follower to another.
-        let patience = Some(call.patience).filter(|_| !forwards);
-        call.patience = call.patience.saturating_add(forwards.into());
+        let grace_multiple = Some(call.grace_multiple).filter(|_| !forwards);
+        call.grace_multiple = call.grace_multiple.saturating_add(forwards.into());
         let failures = &mut call.failures;
         match call.target {
             Target::Any | Target::Watcher => Ok(sending.await),
             Target::Leader => tokio::select! {
                 biased;
                 outcome = sending => Ok(outcome),
-                next = self.find_leader_after_delay(address, wait.step, failures, patience) => Err(next),
+                next = self.find_leader_after_delay(address, wait.step, failures, grace_multiple) => Err(next),
             },
         }
     }
@@ -432,7 +432,7 @@ impl Router {
             others,
             excluded,
             &mut call.failures,
-            Some(call.patience),
+            Some(call.grace_multiple),
         );
         let left = wait.step.min(wait.end - self.nodes.clock.now());
         tokio::time::timeout(left, seeking).await.ok().flatten()
@@ -445,14 +445,14 @@ impl Router {
         address: &str,
         mut step: Duration,
         failures: &mut Failures,
-        patience: Option<u32>,
+        grace_multiple: Option<u32>,
     ) -> Route {
         let latency = self.known().latency;
         tokio::time::sleep(LEADER_SEARCH_DELAY_MIN.max(latency * 4)).await;
         let mut asked = self.known().addresses.others(address);
         loop {
             let round = tokio::time::sleep(step);
-            let seeking = find_leader(&self.nodes, asked, address, failures, patience);
+            let seeking = find_leader(&self.nodes, asked, address, failures, grace_multiple);
             if let Ok(Some(leader)) = tokio::time::timeout(step, seeking).await {
                 return leader;
             }
@@ -482,7 +482,7 @@ impl Call {
             body,
             target,
             failures: Failures::new(),
-            patience: 1,
+            grace_multiple: 1,
         })
     }
 }

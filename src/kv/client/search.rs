@@ -44,13 +44,13 @@ type View = (NodeStatus, String);
 /// Waits until a node says that it leads, and returns the address at which it did. It ignores the
 /// node at `except`, which may be empty. Returns `None` if no node can be asked.
 ///
-/// With `patience`, it settles for a follower after that multiple of the usual grace period.
+/// With `grace_multiple`, it settles for a follower after that multiple of the usual grace period.
 pub(super) async fn find_leader(
     nodes: &Arc<Connections>,
     addresses: Vec<String>,
     except: &str,
     failures: &mut Failures,
-    patience: Option<u32>,
+    grace_multiple: Option<u32>,
 ) -> Option<Route> {
     let ask = |address: String, known: Option<String>| {
         let nodes = Arc::clone(nodes);
@@ -90,9 +90,9 @@ pub(super) async fn find_leader(
                 return Some(Route::direct(address));
             }
             let follows = status.leader != Some(status.id) && address != except;
-            if let Some(patience) = patience.filter(|_| follows) {
+            if let Some(grace_multiple) = grace_multiple.filter(|_| follows) {
                 let round_trip = nodes.round_trip(&address);
-                let grace = GRACE_MIN.max(round_trip * GRACE_ROUND_TRIPS) * patience;
+                let grace = GRACE_MIN.max(round_trip * GRACE_ROUND_TRIPS) * grace_multiple;
                 follower.get_or_insert((address.clone(), nodes.clock.now() + grace));
             }
             let has_room = failures.len().max(asked.len()) < failures_max;

@@ -12,7 +12,7 @@ use crate::elections::elections;
 use crate::log::RedbLog;
 use crate::net::RaftNet;
 use crate::profile::RaftProfile;
-use crate::snapshots::Patience;
+use crate::snapshots::DescriptorWait;
 
 /// The settings that every kind of node has.
 #[derive(Clone, Copy, Debug)]
@@ -92,10 +92,10 @@ impl<C: BasicTypes> LocalNode<C> {
             is_partitioned,
             changes: Arc::new(Semaphore::new(1)),
         };
-        let (patience, stopped) = (Patience::new(store.files()), node.stopped());
+        let (descriptor_wait, stopped) = (DescriptorWait::new(store.files()), node.stopped());
         tasks.spawn(async move {
             stopped.await;
-            drop(patience);
+            drop(descriptor_wait);
         });
         tasks.spawn(
             node.clone()

@@ -29,25 +29,25 @@ pub struct SnapshotDir {
     /// A reader has found the current snapshot to be corrupt.
     is_corrupt: AtomicBool,
     failure: DiskFailure,
-    /// Whether a [`Patience`] exists, and the signal of its end.
+    /// Whether a [`DescriptorWait`] exists, and the signal of its end.
     is_patient: (Mutex<bool>, Condvar),
 }
 
 /// While this exists, the directory waits for a file descriptor instead of failing. openraft stops after
 /// any error, although that lack passes and the log is intact.
 #[derive(Debug)]
-pub(crate) struct Patience(Arc<SnapshotDir>);
+pub(crate) struct DescriptorWait(Arc<SnapshotDir>);
 
-impl Patience {
+impl DescriptorWait {
     pub(crate) fn new(files: Arc<SnapshotDir>) -> Self {
-        files.set_patient(true);
-        Patience(files)
+        files.set_waiting(true);
+        DescriptorWait(files)
     }
 }
 
-impl Drop for Patience {
+impl Drop for DescriptorWait {
     fn drop(&mut self) {
-        self.0.set_patient(false);
+        self.0.set_waiting(false);
     }
 }
 
@@ -107,7 +107,7 @@ impl SnapshotDir {
         }
     }
 
-    fn set_patient(&self, is: bool) {
+    fn set_waiting(&self, is: bool) {
         let (is_patient, ended) = &self.is_patient;
         *is_patient.lock().unwrap_or_else(PoisonError::into_inner) = is;
         ended.notify_all();
