@@ -84,7 +84,7 @@
 //! * The stream is **not encrypted or authenticated** unless you call [`Config::with_security`].
 //! * Written data is still delivered if the process exits normally, but not if it crashes. On
 //!   Windows, `main` must return; see [`ExitGuard`].
-//! * `docs/PRODUCTION.md` covers deployment, and `docs/SEMANTICS.md` the differences from TCP.
+//! * `docs/DEPLOYING.md` covers deployment, and `docs/SEMANTICS.md` the differences from TCP.
 //!
 //! # Application API
 //!
@@ -176,8 +176,8 @@ struct Readme;
 struct Guide;
 
 #[cfg(all(doctest, feature = "dual"))]
-#[doc = include_str!("../docs/PRODUCTION.md")]
-struct Production;
+#[doc = include_str!("../docs/DEPLOYING.md")]
+struct Deploying;
 
 #[cfg(all(doctest, feature = "rpc"))]
 #[doc = include_str!("../docs/RPC.md")]

@@ -1,4 +1,4 @@
-//! Decides whether the peer is there, and by which route (docs/ARCHITECTURE.md, "Reachability").
+//! Decides whether the peer is there, and by which route (docs/internals/ARCHITECTURE.md, "Reachability").
 //!
 //! | Module | Owns |
 //! |---|---|

@@ -1,6 +1,6 @@
 //! Loss detection, RTT estimation and pacing (RFC 9002).
 //!
-//! This module tracks packets and their sizes, not stream contents. `docs/ARCHITECTURE.md`
+//! This module tracks packets and their sizes, not stream contents. `docs/internals/ARCHITECTURE.md`
 //! describes step by step how a lost packet is handled.
 //!
 //! The state belongs to the parts of [`Recovery`]. Its own methods pass each event from one part to

@@ -1,4 +1,4 @@
-//! The calls with which a driver provides failover and TCP (docs/ARCHITECTURE.md, "Reachability").
+//! The calls with which a driver provides failover and TCP (docs/internals/ARCHITECTURE.md, "Reachability").
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! Chooses a client's carrier (docs/ARCHITECTURE.md, "Reachability").
+//! Chooses a client's carrier (docs/internals/ARCHITECTURE.md, "Reachability").
 //!
 //! An *outage* lasts from a probe timeout until an ACK arrives on the carrier in use. Meanwhile the
 //! client keeps probing there, and puts *candidates* on trial: a new port, each other address of

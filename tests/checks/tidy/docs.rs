@@ -43,7 +43,7 @@ fn tests_named_in_documentation_exist() {
         .into_iter()
         .map(|source| source.text)
         .collect();
-    let pages = ["docs/ARCHITECTURE.md", "tests/COVERAGE.md"].map(|page| files(page, ""));
+    let pages = ["docs/internals/ARCHITECTURE.md", "tests/COVERAGE.md"].map(|page| files(page, ""));
     let spans = pages.iter().flatten().flat_map(code_spans);
     let names = spans.filter_map(|span| span.rsplit([':', ' ']).next());
     let is_test = |name: &&str| {
@@ -90,7 +90,7 @@ fn message_search_keeps_the_order_and_ignores_comments() {
 
 #[test]
 fn documented_error_messages_exist() {
-    let page = files("docs/ERRORS.md", "").remove(0);
+    let page = files("docs/TROUBLESHOOTING.md", "").remove(0);
     let mut messages: Vec<_> = page
         .text
         .lines()
@@ -104,7 +104,7 @@ fn documented_error_messages_exist() {
     }
     assert_none(
         messages.into_iter().map(str::to_owned),
-        "No line in src has these messages. Update docs/ERRORS.md.",
+        "No line in src has these messages. Update docs/TROUBLESHOOTING.md.",
     );
 }
 
