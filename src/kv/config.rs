@@ -32,7 +32,8 @@ pub struct NodeConfig {
     pub profile: RaftProfile,
     /// The store's limits, which must be equal on all nodes and cannot change.
     pub limits: Limits,
-    /// The number of log entries between snapshots. Default 10,000.
+    /// The number of log entries between snapshots. The default is 0, which follows the size of the
+    /// state: a snapshot is taken once there are 10,000 new entries, and they are larger than the state.
     pub snapshot_after: u64,
     /// A snapshot is also taken once this many bytes of entries have been logged since the last
     /// one. If the state is larger than this, the state's size is the threshold. Default 16 MiB.
@@ -57,7 +58,7 @@ impl NodeConfig {
             folder: folder.into(),
             profile: RaftProfile::lan(),
             limits: Limits::default(),
-            snapshot_after: 10_000,
+            snapshot_after: 0,
             snapshot_after_bytes: 16 << 20,
             moved: BTreeMap::new(),
             access: Access::default(),

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Listener};
-use aqueduct_raft::internal::{Failure, LocalConfig, LocalNode, LocalStore, retry_while_busy};
+use aqueduct_raft::internal::{
+    Failure, LocalConfig, LocalNode, LocalStore, SnapshotInterval, retry_while_busy,
+};
 use aqueduct_raft::{OpenError, PeerHealth, PeerIdentity, RaftNet, RaftService};
 use aqueduct_rpc::internal::reserve_for_nodes;
 use aqueduct_rpc::msg::tokio::RpcServer;
@@ -245,8 +247,10 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         id: config.id,
         name: "kv",
         profile: &config.profile,
-        snapshot_after: config.snapshot_after,
-        snapshot_after_bytes: config.snapshot_after_bytes,
+        snapshots: SnapshotInterval {
+            entries: config.snapshot_after,
+            bytes: config.snapshot_after_bytes,
+        },
     };
     let mut tasks = JoinSet::new();
     let local = LocalNode::start(settings, net, log, store.clone(), &mut tasks).await;

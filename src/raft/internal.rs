@@ -15,7 +15,7 @@ pub use crate::durable::{
 pub use crate::leader_mode::check_applied;
 pub use crate::local::{
     BasicTypes, Closing, Failure, Leadership, LocalConfig, LocalNode, LocalStore, Members,
-    StartError, Term, Unserved,
+    SnapshotInterval, StartError, Term, Unserved,
 };
 pub use crate::net::{Errand, Link};
 pub use crate::node::{apply_proposals, recode_backup, recode_snapshot, start_on};

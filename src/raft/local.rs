@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, watch};
 
 pub use self::members::Members;
 pub(crate) use self::members::{ADDR_BYTES_MAX, MEMBERS_MAX};
+pub use self::purge::SnapshotInterval;
 pub use self::start::{LocalConfig, StartError};
 pub use self::stop::{Closing, Failure};
 pub use self::term::Term;

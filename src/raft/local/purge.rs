@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use openraft::{LogId, LogIdOptionExt};
+use openraft::{LogId, LogIdOptionExt, SnapshotPolicy};
 
 use super::{BasicTypes, LocalNode, LocalStore};
 
@@ -23,15 +23,45 @@ const FOLLOWER_BYTES: u64 = 128 << 20;
 const KEPT_BYTES: u64 = 4 << 20;
 const INTERVAL: Duration = Duration::from_millis(100);
 
+/// The fewest entries between two automatic snapshots, unless the entries are large.
+const AUTOMATIC_ENTRIES: u64 = 10_000;
+
+/// The amount of log between two snapshots.
+#[derive(Clone, Copy, Debug)]
+pub struct SnapshotInterval {
+    /// The number of entries. With 0, it is 10,000, or as many as have the size of the state.
+    pub entries: u64,
+    /// The bytes of entries, unless the state is larger.
+    pub bytes: u64,
+}
+
+impl SnapshotInterval {
+    /// Returns openraft's part of the rule, which is a fixed number of entries.
+    pub(super) fn policy(self) -> SnapshotPolicy {
+        match self.entries {
+            0 => SnapshotPolicy::Never,
+            _ => SnapshotPolicy::LogsSinceLast(self.usual_entries()),
+        }
+    }
+
+    fn usual_entries(self) -> u64 {
+        match self.entries {
+            0 => AUTOMATIC_ENTRIES,
+            // openraft adds a log index to this value, which must not overflow.
+            entries => entries.min(u64::MAX / 2),
+        }
+    }
+
+    /// Returns whether a log of this many entries and bytes is worth a snapshot. A snapshot costs as
+    /// much as the state is large, so waiting for as many bytes keeps the cost per write constant.
+    fn has_passed(self, entries: u64, bytes: u64, state_bytes: u64) -> bool {
+        bytes > state_bytes && (entries >= self.usual_entries() || bytes > self.bytes)
+    }
+}
+
 impl<C: BasicTypes> LocalNode<C> {
-    /// Takes snapshots and purges the log until Raft stops. `every` is the number of entries after
-    /// which openraft takes a snapshot by itself.
-    pub(super) async fn purge(
-        self,
-        store: impl LocalStore<C>,
-        every: u64,
-        snapshot_after_bytes: u64,
-    ) {
+    /// Takes snapshots and purges the log until Raft stops.
+    pub(super) async fn purge(self, store: impl LocalStore<C>, interval: SnapshotInterval) {
         let log = &self.log;
         let metrics = self.raft.data_metrics();
         // The largest size of the state since the last snapshot, in bytes.
@@ -49,9 +79,9 @@ impl<C: BasicTypes> LocalNode<C> {
             }
             peak = peak.max(state);
             let newer = log.bytes_from(data.snapshot.next_index());
-            // A snapshot's cost grows with the state, so a large state is snapshotted less often.
-            let is_due = newer > snapshot_after_bytes.max(state)
-                || peak.max(inherited) > (2 * state).saturating_add(snapshot_after_bytes);
+            let entries = index(data.last_applied).saturating_sub(index(data.snapshot));
+            let is_due = interval.has_passed(entries, newer, state)
+                || peak.max(inherited) > (2 * state).saturating_add(interval.bytes);
             if is_due && data.last_applied > data.snapshot {
                 let _ = self.raft.trigger().snapshot().await;
             }
@@ -63,7 +93,7 @@ impl<C: BasicTypes> LocalNode<C> {
             let behind = followers.map(|(_, matched)| index(matched)).min();
             let by_bytes = [newer + KEPT_BYTES, FOLLOWER_BYTES.max(4 * state)];
             let by_bytes = by_bytes.map(|bytes| log.first_within(bytes).saturating_sub(1));
-            let upto = upto(snapshot.index, every, behind, by_bytes);
+            let upto = upto(snapshot.index, interval.usual_entries(), behind, by_bytes);
             if let Some(upto) = upto.filter(|upto| *upto > index(data.purged)) {
                 let _ = self.raft.trigger().purge_log(upto).await;
             }
@@ -93,7 +123,32 @@ fn upto(snapshot: u64, every: u64, behind: Option<u64>, [usual, least]: [u64; 2]
 
 #[cfg(test)]
 mod tests {
-    use super::upto;
+    use super::{SnapshotInterval, SnapshotPolicy, upto};
+
+    #[test]
+    fn automatic_snapshot_waits_for_as_many_bytes_as_the_state_has() {
+        let interval = |entries| SnapshotInterval {
+            entries,
+            bytes: 16 << 20,
+        };
+        for (entries, bytes, state, is_due) in [
+            (9_999, 1 << 20, 100, false),
+            (10_000, 1 << 20, 100, true),
+            (10_000, 1 << 20, 50 << 20, false),
+            (400_000, 49 << 20, 50 << 20, false),
+            (400_000, 51 << 20, 50 << 20, true),
+            (17, 17 << 20, 100, true),
+            (17, 17 << 20, 50 << 20, false),
+        ] {
+            assert_eq!(interval(0).has_passed(entries, bytes, state), is_due);
+        }
+        assert_eq!(interval(0).policy(), SnapshotPolicy::Never);
+        assert_eq!(
+            interval(10_000).policy(),
+            SnapshotPolicy::LogsSinceLast(10_000)
+        );
+        assert!(!interval(20_000).has_passed(19_999, 1 << 20, 100));
+    }
 
     #[test]
     fn purge_keeps_entries_for_reachable_followers() {

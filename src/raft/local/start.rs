@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
-use openraft::{LogIdOptionExt, Raft, SnapshotPolicy};
+use openraft::{LogIdOptionExt, Raft};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use super::{BasicTypes, LocalNode, LocalStore, partition};
+use super::{BasicTypes, LocalNode, LocalStore, SnapshotInterval, partition};
 use crate::elections::elections;
 use crate::log::RedbLog;
 use crate::net::RaftNet;
@@ -23,10 +23,8 @@ pub struct LocalConfig<'a> {
     pub name: &'a str,
     /// The shortest Raft timeouts.
     pub profile: &'a RaftProfile,
-    /// The number of log entries between snapshots.
-    pub snapshot_after: u64,
-    /// The bytes of log entries between snapshots, unless the state is larger.
-    pub snapshot_after_bytes: u64,
+    /// When to take a snapshot.
+    pub snapshots: SnapshotInterval,
 }
 
 /// The reason why a node cannot start.
@@ -61,9 +59,7 @@ impl<C: BasicTypes> LocalNode<C> {
         Self::check_log(&mut log, &mut store).await?;
         let settings = config.profile.config(config.name);
         let mut settings = settings.map_err(|error| StartError::Profile(error.to_string()))?;
-        // openraft adds a log index to this value, which must not overflow.
-        let every = config.snapshot_after.min(u64::MAX / 2);
-        settings.snapshot_policy = SnapshotPolicy::LogsSinceLast(every);
+        settings.snapshot_policy = config.snapshots.policy();
         settings.max_in_snapshot_log_to_keep = u64::MAX;
         let id = config.id;
         let raft = Raft::new(
@@ -97,10 +93,7 @@ impl<C: BasicTypes> LocalNode<C> {
             stopped.await;
             drop(descriptor_wait);
         });
-        tasks.spawn(
-            node.clone()
-                .purge(store, every, config.snapshot_after_bytes),
-        );
+        tasks.spawn(node.clone().purge(store, config.snapshots));
         Ok(node)
     }
 

@@ -36,7 +36,12 @@ pub struct NodeConfig {
     pub profile: RaftProfile,
     /// The longest time that a request takes. The default is 10 s.
     pub timeout: Duration,
-    /// The number of log entries between snapshots. The default is 10,000.
+    /// The number of log entries between snapshots.
+    ///
+    /// The default is 0, which follows the size of the state. A snapshot is then taken once there are
+    /// 10,000 new entries, and they are larger than the last snapshot. A write thus costs the same with
+    /// any state, and a restart replays about as many bytes as it loads. A fixed number shortens the
+    /// replay, which helps if commands are slow to apply.
     pub snapshot_after: u64,
     /// A snapshot is also taken after this many bytes of entries, or after as many as the last
     /// snapshot has if that is more. The default is 16 MiB.
@@ -70,7 +75,7 @@ impl NodeConfig {
             cluster: 0,
             profile: RaftProfile::lan(),
             timeout: Duration::from_secs(10),
-            snapshot_after: 10_000,
+            snapshot_after: 0,
             snapshot_after_bytes: 16 << 20,
             snapshot_bytes_max: 2 << 30,
             repeated_id,
@@ -84,8 +89,8 @@ impl NodeConfig {
             return Err(format!("node {} is not among the members", self.id));
         } else if self.members.len() > MEMBERS_MAX {
             return Err(format!("a cluster has at most {MEMBERS_MAX} members"));
-        } else if self.snapshot_after == 0 || self.timeout.is_zero() {
-            return Err("`snapshot_after` and `timeout` must not be zero".into());
+        } else if self.timeout.is_zero() {
+            return Err("`timeout` must not be zero".into());
         } else if self.transport.is_secure() == self.keys.is_empty() {
             return Err("`keys` and a secure `transport` require each other".into());
         }

@@ -26,7 +26,7 @@ use super::program::Application;
 use super::runtime::{Boxed, NodeRuntime};
 use super::service::{HANDLERS_MAX, NodeService};
 use super::store::Types;
-use crate::local::{LocalConfig, LocalNode};
+use crate::local::{LocalConfig, LocalNode, SnapshotInterval};
 use crate::log::RedbLog;
 use crate::machine::Versions;
 use crate::net::RaftNet;
@@ -100,8 +100,10 @@ impl Running {
             id,
             name,
             profile: &config.profile,
-            snapshot_after: config.snapshot_after,
-            snapshot_after_bytes: config.snapshot_after_bytes,
+            snapshots: SnapshotInterval {
+                entries: config.snapshot_after,
+                bytes: config.snapshot_after_bytes,
+            },
         };
         let mut tasks = JoinSet::new();
         let local = LocalNode::start(settings, net.clone(), log, store.clone(), &mut tasks).await;

@@ -30,7 +30,7 @@ pub struct SnapshotDir {
     is_corrupt: AtomicBool,
     failure: DiskFailure,
     /// Whether a [`DescriptorWait`] exists, and the signal of its end.
-    is_patient: (Mutex<bool>, Condvar),
+    may_wait: (Mutex<bool>, Condvar),
 }
 
 /// While this exists, the directory waits for a file descriptor instead of failing. openraft stops after
@@ -83,7 +83,7 @@ impl SnapshotDir {
             published: Mutex::new(0),
             is_corrupt: AtomicBool::new(false),
             failure,
-            is_patient: Default::default(),
+            may_wait: Default::default(),
         })
     }
 
@@ -96,20 +96,20 @@ impl SnapshotDir {
                 Err(error) if cfg!(unix) && matches!(error.raw_os_error(), Some(23 | 24)) => error,
                 opened => return opened,
             };
-            let (is_patient, ended) = &self.is_patient;
-            let is_patient = is_patient.lock().unwrap_or_else(PoisonError::into_inner);
-            if !*is_patient {
+            let (may_wait, ended) = &self.may_wait;
+            let may_wait = may_wait.lock().unwrap_or_else(PoisonError::into_inner);
+            if !*may_wait {
                 return Err(error);
             } else if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(%error, "a snapshot waits for a file descriptor");
             }
-            drop(ended.wait_timeout(is_patient, DESCRIPTOR_PAUSE));
+            drop(ended.wait_timeout(may_wait, DESCRIPTOR_PAUSE));
         }
     }
 
     fn set_waiting(&self, is: bool) {
-        let (is_patient, ended) = &self.is_patient;
-        *is_patient.lock().unwrap_or_else(PoisonError::into_inner) = is;
+        let (may_wait, ended) = &self.may_wait;
+        *may_wait.lock().unwrap_or_else(PoisonError::into_inner) = is;
         ended.notify_all();
     }
 

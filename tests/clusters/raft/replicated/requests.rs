@@ -2,9 +2,12 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
-use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError};
+use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError, StateMachine};
 use aqueduct_secure::PrivateKey;
+use tokio::task::JoinSet;
 
 use super::trap::Trapped;
 use crate::kv::cluster::{run, until};
@@ -193,7 +196,7 @@ fn invalid_settings_are_refused_before_a_directory_is_created() {
         };
         for (config, why) in [
             (with(|it| it.id = 2), "not among the members"),
-            (with(|it| it.snapshot_after = 0), "zero"),
+            (with(|it| it.timeout = Duration::ZERO), "zero"),
             (
                 NodeConfig::new(1, [(1, "127.0.0.2:0"), (1, "127.0.0.1:0")], &directory),
                 "two members have the ID 1",
@@ -222,4 +225,64 @@ fn invalid_settings_are_refused_before_a_directory_is_created() {
         }
         assert!(!directory.exists());
     });
+}
+
+#[test]
+#[ignore = "runs in the full tier"]
+fn default_snapshots_follow_the_size_of_the_state() {
+    run(async {
+        let directory = tempfile::tempdir().unwrap();
+        let node = Arc::new(
+            RaftNode::<Text>::start(config(directory.path()))
+                .await
+                .unwrap(),
+        );
+        let write = |text: &str, times: usize| {
+            let writer = |_| {
+                let (node, text) = (node.clone(), text.to_owned());
+                async move {
+                    for _ in 0..times / 50 {
+                        node.write(&text).await.unwrap();
+                    }
+                }
+            };
+            JoinSet::from_iter((0..50).map(writer)).join_all()
+        };
+        let file = directory.path().join("state/current.snap");
+        let snapshot_bytes = || fs::metadata(&file).map_or(0, |it| it.len());
+        node.submit(&"x".repeat(3_000_000)).await.unwrap();
+        write("", 10_000).await;
+        until(|| snapshot_bytes() > 3_000_000).await;
+        let first = snapshot_bytes();
+        write("y", 25_000).await;
+        assert_eq!(snapshot_bytes(), first, "the log is smaller than the state");
+        write(&"z".repeat(60_000), 50).await;
+        until(|| snapshot_bytes() > first).await;
+        node.shutdown().await.unwrap();
+        let node = RaftNode::<Text>::start(config(directory.path()))
+            .await
+            .unwrap();
+        node.leader_changed(None).await.unwrap();
+        assert_eq!(node.read(&()).await, Ok(6_025_000));
+    });
+}
+
+/// Appends each command to its text.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Text(String);
+
+impl StateMachine for Text {
+    const NAME: &str = "text";
+    type Command = String;
+    type Response = ();
+    type Query = ();
+    type Answer = usize;
+
+    fn apply(&mut self, _: u64, text: String) {
+        self.0 += &text;
+    }
+
+    fn query(&self, (): &()) -> usize {
+        self.0.len()
+    }
 }
