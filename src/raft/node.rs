@@ -1,6 +1,7 @@
 //! [`RaftNode`], which replicates the application's state machine.
 
 mod backup;
+mod checker;
 mod config;
 mod directory;
 mod entry;

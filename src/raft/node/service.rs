@@ -8,10 +8,11 @@ use bytes::Bytes;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
+use super::checker::Checker;
 use super::entry::Outcome;
 use super::error::RequestError;
 use super::leading::Leading;
-use super::protocol::{PROPOSE, READ_INDEX, REQUEST_BYTES_MAX, Rejection, STATUS, parse_proposal};
+use super::protocol::{PROPOSE, READ_INDEX, REQUEST_BYTES_MAX, Rejection, STATUS};
 use super::store::Types;
 use crate::restore::Survivor;
 use crate::server::RaftService;
@@ -26,6 +27,7 @@ const LARGE_REQUESTS_MAX: usize = 8;
 pub(super) struct NodeService {
     leading: Arc<Leading>,
     raft: RaftService<Types>,
+    checker: Checker,
     forwarded: Semaphore,
     large_requests: Semaphore,
 }
@@ -50,6 +52,7 @@ impl NodeService {
     pub(super) fn new(leading: Arc<Leading>) -> Self {
         NodeService {
             raft: leading.local.net.service(leading.local.raft.clone()),
+            checker: Checker::start(leading.store.format.versions.clone()),
             leading,
             forwarded: Semaphore::new(FORWARDED_MAX),
             large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
@@ -87,14 +90,7 @@ impl NodeService {
     }
 
     async fn propose(&self, body: Bytes) -> Result<Outcome, RequestError> {
-        let store = self.leading.store.clone();
-        // This runs the application's code, which must not delay heartbeats.
-        let parsed =
-            tokio::task::spawn_blocking(move || parse_proposal(&store.format.versions, &body));
-        let parsed = parsed
-            .await
-            .map_err(|it| RequestError::Invalid(it.to_string()));
-        self.leading.propose(parsed??).await
+        self.leading.propose(self.checker.check(body).await?).await
     }
 }
 
