@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Compares the `aqueduct` command with kcptun, kernel TCP and rsync on 100 Mbit/s and 40 ms.
-# Usage: benches/cli.sh AQUEDUCT LINKEM [SEEDS]
+# With `cpu`, compares its CPU time with that of ssh instead, on an idle machine.
+# Usage: benches/cli.sh AQUEDUCT LINKEM [SEEDS [cpu]]
 source "$(dirname "$0")/record.sh"
 source "$(dirname "$0")/../tests/shell/cli_link.sh"
 path='--rate 100mbit --delay 20ms'
@@ -29,7 +30,41 @@ seconds() {
 send() { seconds "$aqueduct" send files "$server:9000" $client_keys; }
 over_ssh() { seconds rsync -a -e 'ssh -F ssh_config' files "$server:$PWD/received"; }
 
+# cpu_seconds COMMAND...: prints the time that all CPUs spend while the command runs.
+cpu_seconds() {
+    local busy=(awk '/^cpu / { print $2 + $3 + $4 + $7 + $8 }' /proc/stat) before
+    before=$("${busy[@]}")
+    "$@" >&2
+    jq -n "($("${busy[@]}") - $before) / $(getconf CLK_TCK)"
+}
+# Both ends share a loopback device with an MTU of 1500, because the link emulator's time would count.
+compare_cpu() {
+    ip link set lo up mtu 1500 && ip address add "$server" dev lo
+    local ssh='ssh -F ssh_config -c aes128-gcm@openssh.com'
+    servers >&2 &
+    await_port 22
+    $ssh -N -L 6000:127.0.0.1:5201 "$server" &
+    "$aqueduct" tunnel connect "$server:5201" --listen 127.0.0.1:6001 $client_keys &
+    await_port 6000 && await_port 6001
+    for seed in $(seq "$1"); do
+        record '2 GiB' 'ssh -L' 'CPU s' "$(cpu_seconds iperf3 -c 127.0.0.1 -p 6000 -n 2G)"
+        record '2 GiB' tunnel 'CPU s' "$(cpu_seconds iperf3 -c 127.0.0.1 -p 6001 -n 2G)"
+        record files over_ssh 'CPU s' "$(cpu_seconds rsync -a -e "$ssh" files "$server:$PWD/received")"
+        diff -r files received/files
+        rm -r received/files
+        record files send 'CPU s' "$(cpu_seconds "$aqueduct" send files "$server:9000" $client_keys)"
+        diff -r files received/files
+        rm -r received/files
+    done
+}
+
 mkdir files
+if [ "${4-}" = cpu ]; then
+    head -c 10240000 /dev/urandom | split -a 4 -b 1024 - files/
+    # The servers end with the PID namespace.
+    unshare --net --pid --fork bash -euo pipefail -c "$(declare -f); compare_cpu $3"
+    exit
+fi
 head -c 40960000 /dev/urandom | split -a 4 -b 4096 - files/
 for seed in $(seq "${3:-3}"); do
     for loss in 1% 5%; do

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
+use latency::Reply;
 use stack::Stack;
 
 #[derive(Parser)]
@@ -75,10 +76,12 @@ enum Command {
         #[arg(long)]
         progress: bool,
     },
-    /// Time echoed messages
+    /// Time the replies to messages
     Latency {
         #[arg(long)]
         to: SocketAddr,
+        #[arg(long, value_enum, default_value_t = Reply::Echo)]
+        reply: Reply,
         #[arg(long)]
         bytes: usize,
         /// Milliseconds between messages
@@ -162,15 +165,17 @@ fn execute(command: Command) -> io::Result<()> {
         }
         Command::Latency {
             to,
+            reply,
             bytes,
             interval,
             times,
             stack,
         } => {
             let _tunnel = tunnel(to, std::slice::from_ref(&stack))?;
-            print(&latency::echoes(
+            print(&latency::replies(
                 to,
                 &stack,
+                reply,
                 bytes,
                 Duration::from_millis(interval),
                 times,

@@ -7,6 +7,7 @@ use std::path::Path;
 use aqueduct_benchkit::statistics::percentile;
 
 use crate::client::Flow;
+use crate::latency::Reply;
 use crate::path::Ends;
 use crate::plan::Work;
 use crate::serve::{Progress, Transfer};
@@ -25,7 +26,14 @@ pub(crate) fn measure(work: &Work, options: &[String], certificate: &Path) -> io
         certificate,
         limit,
     };
-    let (lines, link) = ends.run(options)?;
+    let direction = match work {
+        Work::Latency {
+            reply: Reply::Response,
+            ..
+        } => "down",
+        _ => "up",
+    };
+    let (lines, link) = ends.run(options, direction)?;
     let late = || io::Error::other(format!("no result within {limit} s"));
     let first = || lines.first().ok_or_else(late);
     let overflowed = link.drop_queue as f64;
@@ -145,6 +153,7 @@ fn client_arguments(work: &Work) -> (Vec<String>, u64) {
         }
         Work::Latency {
             stack,
+            reply,
             bytes,
             interval,
             times,
@@ -152,6 +161,7 @@ fn client_arguments(work: &Work) -> (Vec<String>, u64) {
             let mut arguments = vec!["latency".to_owned(), stack.to_string()];
             arguments.extend([format!("--bytes={bytes}"), format!("--times={times}")]);
             arguments.push(format!("--interval={interval}"));
+            arguments.push(format!("--reply={}", reply.name()));
             (arguments, 1_200)
         }
     }

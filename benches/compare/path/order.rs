@@ -11,6 +11,9 @@ pub(crate) enum Order {
     Timed { skip: Duration, until: Duration },
     /// The server echoes all data.
     Echo,
+    /// The server responds to each byte with the next `bytes` of the content, except that it echoes
+    /// the first.
+    Respond { bytes: u64 },
     /// The server reads `bytes`, prints the seconds since `started`, and then responds. Both ends
     /// run on one machine, so they share the clock.
     Whole { bytes: u64, started: SystemTime },
@@ -34,6 +37,7 @@ impl Order {
         let (kind, first, second) = match self {
             Order::Timed { skip, until } => (0, skip.as_nanos() as u64, until.as_nanos() as u64),
             Order::Echo => (1, 0, 0),
+            Order::Respond { bytes } => (3, bytes, 0),
             Order::Whole { bytes, started } => {
                 let since = started.duration_since(UNIX_EPOCH);
                 (2, bytes, since.map_err(io::Error::other)?.as_nanos() as u64)
@@ -60,6 +64,7 @@ impl Order {
                 bytes: first,
                 started: UNIX_EPOCH + Duration::from_nanos(second),
             },
+            3 => Order::Respond { bytes: first },
             _ => return Err(io::Error::other("the client speaks another protocol")),
         };
         Ok((order, seed))

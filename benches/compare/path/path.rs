@@ -115,8 +115,12 @@ pub(crate) struct Ends<'a> {
 
 impl Ends<'_> {
     /// Runs both ends on a link with the emulator's `options`. Returns the lines of JSON that they
-    /// printed, and the link's statistics.
-    pub(crate) fn run(&self, options: &[String]) -> io::Result<(Vec<String>, Link)> {
+    /// printed, and the statistics of the link's `direction`.
+    pub(crate) fn run(
+        &self,
+        options: &[String],
+        direction: &str,
+    ) -> io::Result<(Vec<String>, Link)> {
         let program = env::current_exe()?;
         let mut command = emulator();
         command
@@ -147,9 +151,9 @@ impl Ends<'_> {
         let lines = text.lines().filter(|line| line.starts_with(['{', '[']));
         let mut lines: Vec<_> = lines.map(str::to_owned).collect();
         let links: Links = serde_json::from_str(&lines.pop().unwrap_or_default())?;
-        let up = links.link.into_iter().find(|one| one.dir == "up");
-        let up = up.ok_or_else(|| io::Error::other("the emulator printed no statistics"))?;
-        Ok((lines, up.link))
+        let one = links.link.into_iter().find(|one| one.dir == direction);
+        let one = one.ok_or_else(|| io::Error::other("the emulator printed no statistics"))?;
+        Ok((lines, one.link))
     }
 }
 

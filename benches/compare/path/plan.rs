@@ -1,5 +1,6 @@
 //! Describes one measurement.
 
+use crate::latency::Reply;
 use crate::path::Path;
 use crate::stack::Stack;
 
@@ -35,9 +36,10 @@ pub(crate) enum Work {
         megabytes: u64,
         limit: u64,
     },
-    /// Echoed messages sent every `interval` milliseconds.
+    /// Messages sent every `interval` milliseconds.
     Latency {
         stack: Stack,
+        reply: Reply,
         bytes: u64,
         interval: u64,
         times: u64,
@@ -72,8 +74,15 @@ impl Task {
             Work::Flows { .. } | Work::Goodput { .. } => self.path.to_string(),
             Work::Transfer { megabytes, .. } => format!("{}; {megabytes} MB", self.path),
             Work::Latency {
-                bytes, interval, ..
-            } => format!("{}; echo of {bytes} B every {interval} ms", self.path),
+                reply,
+                bytes,
+                interval,
+                ..
+            } => format!(
+                "{}; {} of {bytes} B every {interval} ms",
+                self.path,
+                reply.name()
+            ),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use aqueduct_testkit::random::Random;
 
+use crate::latency::Reply::{Echo, Response};
 use crate::path::Path;
 use crate::plan::{START, Task, Work, shared, stack};
 
@@ -64,22 +65,24 @@ pub(crate) fn transfers(limit: u64) -> Vec<Task> {
     tasks
 }
 
-/// Returns the latency of small and large echoes on the encrypted transports.
+/// Returns the latency of echoes and responses on the encrypted transports.
 pub(crate) fn messages(seconds: u64) -> Vec<Task> {
     let random = Path::new(10.0, 80.0, 5.0, 1.0);
     let bursts = Path { burst: 3, ..random };
     // The large messages exceed the rate that CUBIC reaches on this path.
     let workloads = [
-        (random, 200, 20, &ENCRYPTED[..]),
-        (random, 20_000, 100, &ENCRYPTED[..4]),
-        (bursts, 200, 20, &ENCRYPTED[..4]),
+        (random, Echo, 200, 20, &ENCRYPTED[..]),
+        (random, Echo, 20_000, 100, &ENCRYPTED[..4]),
+        (bursts, Echo, 200, 20, &ENCRYPTED[..4]),
+        (random, Response, 100_000, 500, &ENCRYPTED[..4]),
     ];
     let mut tasks = Vec::new();
-    for (path, bytes, interval, names) in workloads {
+    for (path, reply, bytes, interval, names) in workloads {
         tasks.extend(names.iter().map(|name| Task {
             path,
             work: Work::Latency {
                 stack: stack(name),
+                reply,
                 bytes,
                 interval,
                 times: seconds * 1_000 / interval,

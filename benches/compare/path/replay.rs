@@ -10,6 +10,7 @@ use std::{fs, io};
 use aqueduct_benchkit::records::Output;
 use linkem::list::{self, Entry};
 
+use crate::latency::Reply;
 use crate::measurement::{Metrics, OVERRUNS, measure};
 use crate::path;
 use crate::plan::{Work, stack};
@@ -143,6 +144,7 @@ impl Replay {
         match self.messages {
             true => Work::Latency {
                 stack,
+                reply: Reply::Echo,
                 bytes: MESSAGE_BYTES,
                 interval: MESSAGE_INTERVAL_MS,
                 times: self.seconds * 1_000 / MESSAGE_INTERVAL_MS,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use aqueduct_transports::duplex::Duplex;
 use serde::{Deserialize, Serialize};
 
-use crate::content::Checker;
+use crate::content::{Checker, fill};
 use crate::order::{Answer, Order};
 use crate::stack::{Handler, Stack, serve_both};
 
@@ -78,6 +78,7 @@ fn serve(connection: &mut dyn Duplex) -> io::Result<()> {
                 }
             }
         }
+        Order::Respond { bytes } => return respond(connection, seed, bytes),
         Order::Timed { skip, until } => {
             let begin = Instant::now();
             let mut checker = Checker::new(seed);
@@ -114,6 +115,19 @@ fn serve(connection: &mut dyn Duplex) -> io::Result<()> {
     connection.finish_writing()?;
     // Wait for the client to close, and discard any further data.
     while connection.read(&mut buffer)? > 0 {}
+    Ok(())
+}
+
+fn respond(connection: &mut dyn Duplex, seed: u64, bytes: u64) -> io::Result<()> {
+    connection.set_nodelay()?;
+    let (mut request, mut response, mut offset) = ([0], vec![0; bytes as usize], 0);
+    connection.read_exact(&mut request)?;
+    connection.write_all(&request)?;
+    while connection.read(&mut request)? > 0 {
+        fill(seed, offset, &mut response);
+        connection.write_all(&response)?;
+        offset += bytes;
+    }
     Ok(())
 }
 

@@ -9,6 +9,7 @@
 //! * `ping-pong`: p50 and p99 round-trip time of 64-byte messages.
 //! * `connects`: the rate of connecting, exchanging one byte and closing.
 //! * `idle`: user memory, kernel memory and CPU time of 10,000 idle connections.
+//! * `raft-writes`: the CPU time of a `RaftNode`'s writes, with an empty and with a large state.
 //! * Server workloads over veth. `--help` lists them, starting with `thread-per-connection`.
 //! * RPC over veth, compared with bare frames on one TCP connection, starting with `calls-1`.
 //!

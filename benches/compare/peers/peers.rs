@@ -9,7 +9,7 @@ use aqueduct_transports::settings::{Settings, pinned_keys};
 use aqueduct_transports::stream::{Peer, Tasks};
 use aqueduct_transports::{blocking, kernel, on_tokio, quic, tls};
 
-use crate::scenarios::{Calls, Framing, Scenario, Streams, Workloads};
+use crate::scenarios::{Calls, Framing, RaftWrites, Scenario, Streams, Workloads};
 
 /// A transport in one configuration.
 pub(crate) struct Variant {
@@ -98,6 +98,8 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("quinn, one thread", IN_TURN, |at| streams(quic::Quic::new(Tasks::tokio_on_one_thread()?, Settings::load(at)?)?)),
     variant("framing on TCP", CALLS, |_| Ok(Calls::<Framing>::boxed())),
     variant("aqueduct RPC", CALLS, |_| Ok(Calls::<RpcClient>::boxed())),
+    variant("RaftNode, empty", &[Scenario::RaftWrites], |_| Ok(Box::new(RaftWrites { keys: 0 }))),
+    variant("RaftNode, 500,000 keys", &[Scenario::RaftWrites], |_| Ok(Box::new(RaftWrites { keys: 500_000 }))),
 ];
 
 const fn variant(name: &'static str, scenarios: &'static [Scenario], make: Make) -> Variant {

@@ -12,7 +12,7 @@ use aqueduct_benchkit::records::Records;
 use crate::Options;
 use crate::peers::{VARIANTS, Variant};
 use crate::placement::{self, Load, Side, Veth};
-use crate::scenarios::{Figures, Scenario};
+use crate::scenarios::{Figures, Scenario, TIME_FACTOR};
 use crate::system;
 
 /// The time allowed beyond a measurement's nominal duration. It is long enough to open 10,000
@@ -94,7 +94,7 @@ impl Bench<'_> {
         let address = server.first_line(TIMEOUT)?;
         let mut command = self.command(Side::Client, variant)?;
         let mut client = Running(command.args(["--to", address.trim()]).spawn()?);
-        let output = client.first_line(self.options.amount.time() * 8 + TIMEOUT)?;
+        let output = client.first_line(self.options.amount.time() * TIME_FACTOR + TIMEOUT)?;
         Ok(serde_json::from_str(&output)?)
     }
 

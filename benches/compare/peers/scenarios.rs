@@ -6,6 +6,7 @@ mod connects;
 mod idle;
 mod incast;
 mod ping_pong;
+mod raft;
 mod requests;
 mod small_writes;
 mod usage;
@@ -23,6 +24,7 @@ use aqueduct_benchkit::peer::announce;
 use aqueduct_transports::stream::{Buffer, Peer, READ_MAX, Stream, Tasks, read_exact};
 
 pub(crate) use self::calls::{Calls, Framing};
+pub(crate) use self::raft::{RaftWrites, TIME_FACTOR};
 use self::requests::Protocol;
 use crate::system;
 
@@ -41,6 +43,8 @@ pub(crate) enum Scenario {
     Connects,
     /// Idle connections
     Idle,
+    /// Writes of 100 bytes from 64 tasks to a `RaftNode`, across several snapshots
+    RaftWrites,
     /// A thread per connection, and a connection per request
     ThreadPerConnection,
     /// Client processes that upload at once
@@ -234,9 +238,11 @@ impl<P: Peer> Workloads for Streams<P> {
             Scenario::Http => requests::saturate(&peer, server, Protocol::Http, 64, time),
             Scenario::SmallWrites => tasks.run(small_writes::send(peer, server, time)),
             Scenario::Paced1000 => tasks.run(requests::pace(peer, server, 1_000, time)),
-            Scenario::Calls1 | Scenario::Calls8 | Scenario::Calls64 | Scenario::LargeCalls => {
-                Err(io::ErrorKind::Unsupported.into())
-            }
+            Scenario::RaftWrites
+            | Scenario::Calls1
+            | Scenario::Calls8
+            | Scenario::Calls64
+            | Scenario::LargeCalls => Err(io::ErrorKind::Unsupported.into()),
         }
     }
 }

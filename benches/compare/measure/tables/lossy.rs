@@ -75,8 +75,9 @@ pub(super) const MESSAGES: Table = Table {
 const SMALL: &str = "10 Mbit/s, 80 ms, 1 BDP, 5% loss; echo of 200 B every 20 ms";
 const LARGE: &str = "10 Mbit/s, 80 ms, 1 BDP, 5% loss; echo of 20000 B every 100 ms";
 const BURSTS: &str = "10 Mbit/s, 80 ms, 1 BDP, 5% loss in bursts of 3; echo of 200 B every 20 ms";
+const RESPONSES: &str = "10 Mbit/s, 80 ms, 1 BDP, 5% loss; response of 100000 B every 500 ms";
 /// The heading and the case of each group of rows, and the transports that run it.
-const ECHOES: &[(&str, &str, &[Stack])] = &[
+const GROUPS: &[(&str, &str, &[Stack])] = &[
     ("200 B every 20 ms", SMALL, &STACKS),
     ("20 kB every 100 ms", LARGE, STACKS.split_at(4).0),
     (
@@ -84,11 +85,16 @@ const ECHOES: &[(&str, &str, &[Stack])] = &[
         BURSTS,
         STACKS.split_at(4).0,
     ),
+    (
+        "Responses of 100 kB every 500 ms",
+        RESPONSES,
+        STACKS.split_at(4).0,
+    ),
 ];
 
 fn messages(results: &Results) -> Outcome<Vec<Part>> {
     let (mut rows, mut groups) = (Vec::new(), Vec::new());
-    for &(heading, case, stacks) in ECHOES {
+    for &(heading, case, stacks) in GROUPS {
         rows.push(row(format!("*{heading}*"), [""; 3]));
         let mut bars = Vec::new();
         for &(stack, label) in stacks {
@@ -99,7 +105,7 @@ fn messages(results: &Results) -> Outcome<Vec<Part>> {
             let (median, p99) = (median.median(), p99.median());
             bars.push(Bar { label, median, p99 });
         }
-        if case != BURSTS {
+        if [SMALL, LARGE].contains(&case) {
             groups.push((heading, bars));
         }
     }
@@ -110,7 +116,7 @@ fn messages(results: &Results) -> Outcome<Vec<Part>> {
         ours?.median() / tcp?.median()
     );
     Ok(vec![
-        Part::table(&["Echo", "Median, ms", "p99, ms", "Bytes sent"], &rows),
+        Part::table(&["Messages", "Median, ms", "p99, ms", "Bytes sent"], &rows),
         Part::Plot {
             name: "latency",
             svg: plot::latency(&groups)?,
