@@ -97,6 +97,11 @@ pub(crate) async fn quiet_for<C: RaftTypeConfig>(
 ///
 /// Spawn it on every node, each with a different `seed` for its backoff.
 ///
+/// openraft 0.9 draws its random timeout only once and has no pre-vote, so split votes can repeat,
+/// and a returning node can depose a healthy leader. With this timer, the voters send a pre-vote
+/// one after another when the leader's lease expires (Ongaro's thesis, section 9.6). A voter
+/// campaigns only if a quorum agrees, as [`would_vote`] describes.
+///
 /// ```no_run
 /// # mod aqueduct { pub use aqueduct_raft as raft; }
 /// # use aqueduct::raft::{NodeAddr, RaftNet};

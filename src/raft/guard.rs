@@ -18,6 +18,10 @@ use aqueduct_proto::time::Time;
 
 /// A sans-I/O rule that makes a leader without a quorum stop sending periodically, so that the
 /// other nodes can elect a new leader.
+///
+/// In openraft 0.9 such a leader keeps sending heartbeats, which can prevent an election. After
+/// twice the maximum election timeout without a quorum, it therefore alternates between silence and
+/// sending. [`RaftNet`](crate::RaftNet) applies this rule by itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QuorumGuard {
     /// The quorum counts as lost after this time without a response.

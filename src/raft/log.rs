@@ -94,6 +94,45 @@ impl Default for LogConfig {
 /// # })?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// # Durability
+///
+/// Everything is in one [redb](https://docs.rs/redb/4) file, which records its cluster and node, so
+/// another node cannot open it. On Unix, it is created with mode 0600. `docs/spec/STORAGE.md` has
+/// the format.
+///
+/// Entries, votes and truncations are durable before they are acknowledged. Purges and the
+/// committed index are synced with the next such write, or on close. With
+/// [`RaftNetBuilder::log`](crate::RaftNetBuilder::log), a leader replicates entries while its own
+/// disk writes them, but nothing is applied or announced as committed before that write has
+/// finished.
+///
+/// | Disk fault | Result |
+/// |---|---|
+/// | Power loss | No acknowledged entry or vote is lost |
+/// | A flipped bit in a page that is in use | Opening fails, and so does reading that entry |
+/// | A failed `fsync` | The log fails permanently, and openraft stops |
+/// | A full disk | The same, and the log reopens without loss once there is space |
+/// | An `fsync` that lies | The log opens in an older state or not at all, so data may be lost |
+///
+/// On Linux, opening reads the disk and not the page cache, which may hold pages that a failed
+/// `fsync` never wrote. Never truncate a corrupt log. Replace the node instead, as
+/// [`OpenError::Corrupt`] describes.
+///
+/// A snapshot that conflicts with the log discards the whole log (Raft paper, figure 13). A
+/// restarted leader must be elected again, because it may have replicated entries that its own disk
+/// lost. The log therefore returns the node's own vote as uncommitted.
+///
+/// # Performance
+///
+/// One thread writes all queued operations in one transaction, which takes one `fsync`, or two on a
+/// custom backend. openraft 0.9 waits for each append, so batch your commands into entries to share
+/// that cost. Recent and unwritten entries are cached, and `append` waits while more than 16 MiB is
+/// unwritten.
+///
+/// Opening verifies the whole file, so purge regularly to keep startup fast. A purge proceeds in
+/// small steps, so it does not delay heartbeats. A mostly empty file with at most 64 MiB of entries
+/// is compacted while the log is idle.
 pub struct RedbLog<C: RaftTypeConfig> {
     shared: Arc<Shared<C>>,
     /// Whether `append` refuses an entry that cannot be read back.

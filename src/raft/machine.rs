@@ -40,6 +40,39 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
 ///     }
 /// }
 /// ```
+///
+/// # Changing the types
+///
+/// postcard stores neither names nor kinds of numbers, so changed types can decode old data as
+/// other values. A node therefore records the shape of the state and the commands. If it would
+/// misread its data, it does not start, names the type and the difference, and changes none of that
+/// data. A node without a snapshot has no state to misread, and a backup has no commands. Members
+/// with such different types, or with different responses, do not replicate to each other.
+///
+/// | Change | Result |
+/// |---|---|
+/// | Appending a variant, or widening an integer of 16 bits or more | Accepted |
+/// | Renaming a type, field or variant; wrapping a value in a newtype | Accepted |
+/// | Inserting or reordering variants, or removing any but the last | Refused |
+/// | Adding, removing or reordering fields; changing a sign or any other type | Refused |
+///
+/// Upgrade all nodes before you use a new variant or a larger integer, because a node stops at a
+/// command that it cannot decode. For a refused change, add a version with an [`Upgrade`].
+///
+/// The check cannot see a new meaning of the same shape. A new name in place of an old one counts
+/// as a rename, so do not rename and reorder at once. To give an old name to a new variant, rename
+/// the old one in one release, and append the new one in the next. Data without a record of its
+/// types opens unchecked, and gains one.
+///
+/// To find the shapes, a node calls your `Deserialize` implementations when it starts, at times
+/// with made-up values. It warns if a tuple's field rejects them all, because the later fields then
+/// go unchecked. The description of the types may take up to 1 MiB.
+///
+/// # Depth of values
+///
+/// A command, query or response may be nested 256 levels deep. A state has no such limit, and
+/// neither has what a node has already stored. Keep a state shallow all the same, because it is
+/// cloned, encoded and dropped by recursion.
 pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned + Send + 'static {
     /// A name that all replicas and their clients must agree on.
     const NAME: &str;
@@ -52,9 +85,12 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned + Send + 
     /// The result of a query.
     type Answer: Serialize + DeserializeOwned + Send;
 
-    /// Applies the command at `index`, which increases from call to call.
+    /// Applies the command at `index`, which increases from call to call, with gaps. After a
+    /// restart, it runs again for the commands since the last snapshot.
     ///
-    /// It must not panic, whatever a client has sent: every replica would, on every start.
+    /// It must give the same result on every replica, so it must not depend on a clock, randomness
+    /// or the order of a `HashMap`. Nor may it read a field with `#[serde(skip)]`, which a snapshot
+    /// loses. It must not panic, whatever a client has sent: every replica would, on every start.
     fn apply(&mut self, index: u64, command: Self::Command) -> Self::Response;
 
     /// Reads the state.

@@ -1,9 +1,7 @@
 //! [`RaftNet`]: openraft's network layer over aqueduct.
 //!
-//! Each peer has up to three connections, which share the endpoint's UDP socket and open on demand:
-//! control (votes and heartbeats), log and snapshot. A heartbeat therefore never waits behind bulk
-//! data. Forwarded requests have two more. The peer's name is resolved for each connection attempt. HELLO carries each side's
-//! cluster, node ID and message version, and a mismatch is refused before any request is sent.
+//! HELLO carries each side's cluster, node ID and message version, and a mismatch is refused before
+//! any request is sent.
 
 mod budget;
 mod client;
@@ -108,6 +106,21 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     /// missing, older or foreign data; see [`RaftNet::refused`]. A leader also replicates entries
     /// while its own disk writes them, and keeps several appends in flight on a long path. Build
     /// only one network for each opened log.
+    ///
+    /// Each log has a random *directory ID*, and a history of its last 16 starts and their
+    /// positions. Each node stores these for all members, and the leader distributes them every
+    /// second. The first leader also gives the cluster a random *founding ID*, which tells apart
+    /// clusters that were created separately, even with the same name and node IDs.
+    ///
+    /// A node whose directory ID, history or founding ID contradicts a peer's record is refused,
+    /// and its Raft shuts down. When two such clusters meet, a node gives way to a leader with a
+    /// majority that knows its ID. Otherwise both keep running and ignore each other. A node also
+    /// stops if the leader lacks an entry that it has applied. [`RaftNet::readmit`] lets a node
+    /// return under its ID. `docs/RAFT.md` lists the cases that cannot be detected in time.
+    ///
+    /// Without this call, the node's data is not checked. Even then, a leader treats a follower
+    /// that has lost entries as unreachable instead of panicking, and a follower rejects a leader
+    /// that lacks what it has applied.
     pub fn log(mut self, log: &RedbLog<C>) -> Self {
         self.log = Some(log.weak_handle());
         self.recent = Some(RecentEntries::of(log));
@@ -132,6 +145,9 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 
     /// Sets the maximum total size in bytes of the entries in one append. A single entry may exceed
     /// it. The default is 1 MiB, and the minimum is 64 KiB.
+    ///
+    /// The limit in use halves after a call that misses its deadline, and grows back after
+    /// successes.
     pub fn append_bytes_max(mut self, bytes: usize) -> Self {
         self.settings.append_bytes_max = bytes;
         self
@@ -145,6 +161,9 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     }
 
     /// Sets the timeout for resolving and connecting. The default is 5 s.
+    ///
+    /// Raise it for disks that take several seconds, because a new connection waits for writes on
+    /// both nodes.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.settings.connect_timeout = timeout;
         self
@@ -245,29 +264,108 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 /// The network layer of one node, which implements openraft's `RaftNetworkFactory`. Clones share
 /// the same connections.
 ///
+/// The node in this example takes no snapshots, so its log grows without limit. Follow the [rules
+/// for snapshots](#snapshots) before you enable them.
+///
 /// ```no_run
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_raft as raft}; }
-/// use aqueduct::raft::{PeerIdentity, RaftNet, RaftProfile, RedbLog};
+/// use aqueduct::raft::{PeerIdentity, RaftNet, RaftProfile, RaftServer, RedbLog, elections};
 /// use aqueduct::tokio::Endpoint;
-/// use openraft::{BasicNode, Raft};
-/// use std::io::Cursor;
-/// use std::sync::Arc;
+/// use openraft::{BasicNode, Raft, SnapshotPolicy, storage::RaftStateMachine};
+/// use std::{collections::BTreeMap, error::Error, io::Cursor, sync::Arc};
 ///
 /// openraft::declare_raft_types!(pub Types: D = String, R = String, NodeId = u64, Node = BasicNode);
 ///
-/// # async fn start<M: openraft::storage::RaftStateMachine<Types>>(machine: M) -> Result<(), Box<dyn std::error::Error>> {
-/// let me = PeerIdentity::of(0xA9, &1_u64)?;
-/// let profile = RaftProfile::lan();
-/// let endpoint = Endpoint::bind("0.0.0.0:7001").await?;
-/// let listener = endpoint.listen()?;
-/// let log = RedbLog::open("n1/log.redb", &me)?;
-/// let net = RaftNet::<Types>::builder(endpoint, me).log(&log).profile(&profile).build()?;
-/// let config = Arc::new(profile.config("orders")?);
-/// let raft = Raft::new(1, config, net.clone(), log, machine).await?;
-/// let _server = net.serve(listener, raft.clone());
-/// # Ok(())
-/// # }
+/// /// Starts a node, which serves its peers until the `RaftServer` is dropped.
+/// async fn start(
+///     id: u64,
+///     members: BTreeMap<u64, BasicNode>,
+///     mut machine: impl RaftStateMachine<Types>,
+/// ) -> Result<(Raft<Types>, RaftServer), Box<dyn Error>> {
+///     let me = PeerIdentity::of(0xA9, &id)?; // the cluster ID and the node ID
+///     let profile = RaftProfile::lan();
+///     let endpoint = Endpoint::bind("0.0.0.0:7001").await?;
+///     let listener = endpoint.listen()?;
+///
+///     let mut log = RedbLog::<Types>::open("log.redb", &me)?;
+///     log.reconcile(machine.applied_state().await?.0).await?;
+///     let net = RaftNet::<Types>::builder(endpoint, me).log(&log).profile(&profile).build()?;
+///     let mut config = profile.config("orders")?;
+///     config.snapshot_policy = SnapshotPolicy::Never;
+///     let raft = Raft::new(id, Arc::new(config), net.clone(), log, machine).await?;
+///     let server = net.serve(listener, raft.clone());
+///     tokio::spawn(elections(raft.clone(), net.clone(), id)); // the last argument is a seed
+///     if id == 1 {
+///         net.initialize(&raft, members).await?; // does nothing if the cluster exists
+///     }
+///     Ok((raft, server))
+/// }
 /// ```
+///
+/// # Connections
+///
+/// Each peer has up to three connections, which share the endpoint's UDP socket: control (votes and
+/// heartbeats), log and snapshot. A heartbeat therefore never waits behind bulk data. A node that
+/// forwards requests has two more, for reads and for writes. Connections open on demand, and the
+/// peer's name is resolved each time. A healed path is back in use within three heartbeats.
+///
+/// A silent peer on another host is also tried from a new port once a second, in case a middlebox
+/// drops the flow between the nodes' own ports. Such a connection has a socket of its own, so
+/// `Endpoint::abort_peers` does not reach it. So has a connection to a peer on the other IP
+/// version, which lets members on IPv4 and IPv6 work together.
+///
+/// A peer with the wrong cluster, node ID or message version is refused. To serve your own calls on
+/// the same listener, use [`RaftNet::service`] and [`RaftNet::hello`].
+///
+/// openraft logs three lines for each failed append. Filter the `tracing` targets
+/// `openraft::replication` and `openraft::engine::handler::replication_handler`, because this type
+/// logs the start and the end of each outage.
+///
+/// # Replication
+///
+/// openraft 0.9 sends a follower one append at a time. With [`RaftNetBuilder::log`] and an RTT of
+/// at least 5 ms, the leader also sends new entries while earlier ones are in flight, so a write
+/// takes about one round trip. The follower restores their order, and stores those that have queued
+/// up with one `fsync`. One large entry may take up to a minute while heartbeats continue.
+///
+/// # Snapshots
+///
+/// A snapshot is one checksummed stream, with no time limit while it progresses. Replace openraft's
+/// default `SnapshotData`, because with it a follower that is killed while it installs a snapshot
+/// cannot start again. Your state machine must follow these rules:
+///
+/// * **Make the snapshot durable in `SnapshotData`'s `shutdown`**, and find it at the next start.
+///   openraft purges the log before it installs the snapshot.
+/// * Delete an incomplete file when `SnapshotData` is dropped.
+/// * Keep the entries that are written during a transfer, or the follower will need another
+///   snapshot. Preferably set `max_in_snapshot_log_to_keep` to `u64::MAX`, and purge with
+///   `Raft::trigger`.
+///
+/// # Errors reported to openraft
+///
+/// A call's deadline is `soft_ttl`: three quarters of the heartbeat interval for appends, and of
+/// the minimum election timeout for votes. The request itself continues, and its late response is
+/// used.
+///
+/// | Situation | Reported as | Action |
+/// |---|---|---|
+/// | Resolution or the handshake fails | `Unreachable` | Back off |
+/// | The connection breaks during a call | `Network`, then `Unreachable` | Reconnect at once |
+/// | No response, but the peer is alive | `Timeout` | Reconnect after three waits of 10 s in a row |
+/// | No response and no other traffic | `Unreachable` | Reconnect (control: after an election timeout) |
+/// | Slow entries, but a heartbeat is answered | `PartialSuccess` | A retry joins the transfer |
+/// | Slow entries, and only pings are answered | `Timeout` | Keep sending |
+/// | Heartbeats pass, but no entry data does | `Unreachable` | Reconnect the log connection |
+/// | The log changed while openraft read it | `Network` | Send nothing |
+/// | Appends arrived out of order | `Network` | Send them again |
+/// | The end of the follower's log is still unknown | `Network` | Ask again |
+/// | Entries exceed the byte limit | `PayloadTooLarge` | A single entry is always sent |
+/// | The peer is refused, or has lost entries | `Unreachable` | Set [`PeerHealth::problem`] |
+/// | The peer's Raft has stopped | `Unreachable` | Count it in [`PeerHealth::faults`] |
+/// | The peer cannot store a snapshot | `Network`, after a pause | Set [`PeerHealth::problem`] |
+/// | A snapshot is cancelled | `Closed` | The receiver discards it |
+/// | A snapshot stalls for `max(soft_ttl, 10 s)` | `Timeout` | |
+/// | This leader has no quorum | `Unreachable` | Send nothing |
 pub struct RaftNet<C: RaftTypeConfig> {
     shared: Arc<Shared<C>>,
 }
@@ -427,6 +525,17 @@ impl<C: RaftTypeConfig> RaftNet<C> {
 
     /// Returns the time that this node adds to its profile's quorum timeout, because it has
     /// measured a slow disk or a long path. Add it to your own timeouts for the cluster.
+    ///
+    /// The network measures the RTT to each peer, and how long this node and its peers take to
+    /// store a vote or entries. If that latency exceeds the heartbeat interval, four times the
+    /// excess is added to the election timeouts, the quorum guard and [`RaftNet::hand_over`]. Each
+    /// kind of cause is logged once as a warning. Only the latest sample of each disk and path
+    /// counts, up to 5 s, so one fast write ends the extension.
+    ///
+    /// openraft's own deadlines are fixed, so the network lets requests outlive them, and uses late
+    /// votes and responses. This needs `elections` on every node. `Raft::ensure_linearizable` still
+    /// fails unless a quorum responds within one heartbeat interval, so read with
+    /// [`RaftNet::read_batcher`].
     pub fn timeout_extension(&self) -> Duration {
         self.shared.latency.quorum_extension()
     }

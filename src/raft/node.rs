@@ -73,6 +73,36 @@ use crate::restore::Restored;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Limits
+///
+/// | Item | Limit | Beyond it |
+/// |---|---|---|
+/// | Members | 256, with addresses of 260 bytes | The change is refused |
+/// | A command | 4 MiB | [`RequestError::Invalid`] |
+/// | A response to [`RaftNode::submit`] | 4 MiB | [`RequestError::UnreadableResponse`] |
+/// | Uncommitted writes | 1,024, or 8 MiB | Others wait for up to half of their timeout |
+/// | Requests that a node forwards at once | 240 reads and 240 writes | Others wait |
+/// | Sessions | 16,384, with 64 MiB of unacknowledged responses | One is evicted |
+///
+/// Each start of a node opens one session. The least recently used or the largest one is evicted,
+/// and its repeated writes then end as [`RequestError::Unknown`].
+///
+/// # Failures
+///
+/// * If a member is down, the leader logs one warning, and lists it in [`NodeStatus::problems`]. A
+///   node drops openraft's warning about each failed append, if your `tracing` subscriber was
+///   installed before the start.
+/// * If no file descriptor is free, a snapshot waits for one. Writes continue, unless the node is
+///   sending or receiving a snapshot.
+/// * If a member cannot store a snapshot, both nodes list it in their problems. The leader tries
+///   again after 250 ms, doubling up to a minute, and at once when the member restarts.
+/// * A follower that applies slowly takes no more entries while 16 MiB are committed but not
+///   applied. It may then need a snapshot.
+/// * A node reads each snapshot back before it purges the log. If that fails, it stops and keeps
+///   the log. Correct the state's type, and start it again.
+/// * If a sync fails or the disk is full, the node stops, and [`RaftNode::stopped`] returns the
+///   cause.
 #[derive(Clone)]
 pub struct RaftNode<S> {
     /// It is `None` after a shutdown.
@@ -82,6 +112,11 @@ pub struct RaftNode<S> {
 
 impl<S: StateMachine> RaftNode<S> {
     /// Starts a node with the state in its directory. It does not wait for the other members.
+    ///
+    /// The member with the lowest ID creates the cluster once all members have started, or after
+    /// 8 s if a majority has. Later starts need only a majority. The call waits up to 5 s each for
+    /// the port and the directory, which a dropped node releases a moment later. It fails if the
+    /// log or the snapshot is corrupt or has been lost.
     ///
     /// # Errors
     /// See [`NodeError`].
@@ -145,7 +180,8 @@ impl<S: StateMachine> RaftNode<S> {
         Self::answer(&*running.current_state(newest).await?, newest, query)
     }
 
-    /// Reads this node's state, which may be stale. It needs no leader.
+    /// Reads this node's state, which may be stale, and may go back after a restart. It needs no
+    /// leader.
     ///
     /// # Errors
     /// [`RequestError::Unavailable`] if the node is no member, [`RequestError::NotUpgraded`] or
@@ -227,7 +263,11 @@ impl<S: StateMachine> RaftNode<S> {
         self.change(Members::RemoveLearner { id }).await
     }
 
-    /// Changes a member's address.
+    /// Changes a member's address. Call it on the leader, and restart that member at the new
+    /// address.
+    ///
+    /// Move one node at a time. A cluster cannot follow a majority that moves at once, so use host
+    /// names if that can happen.
     ///
     /// # Errors
     /// As [`RaftNode::change_membership`].
@@ -275,6 +315,11 @@ impl<S: StateMachine> RaftNode<S> {
     /// state. Indexes continue from the Unix time in microseconds, so that none of the old cluster is
     /// reused. This blocks the calling thread while it reads and writes files.
     ///
+    /// The directory must be empty. A backup that is damaged, or that this program would misread,
+    /// is refused, and the error's `source` has the cause. One of an earlier version of the state
+    /// machine is restored and then upgraded. A node of the old cluster stops when it meets the new
+    /// one.
+    ///
     /// # Errors
     /// See [`RestoreError`]. The whole backup is verified before anything is written.
     ///
@@ -317,6 +362,8 @@ impl<S: StateMachine> RaftNode<S> {
 
     /// Transfers leadership, stops the node and closes its files. It waits up to a minute for the disk,
     /// and for the futures of pending requests to be polled or dropped.
+    ///
+    /// Requests that are in progress may end with [`RequestError::Unknown`].
     ///
     /// # Errors
     /// The cause if the node has failed, or [`NodeError::ShutDown`] for a second call.

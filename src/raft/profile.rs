@@ -30,6 +30,27 @@ const INSTALL_MIN: Duration = Duration::from_secs(10);
 /// assert_eq!(config.heartbeat_interval, 210);
 /// # Ok::<(), openraft::ConfigError>(())
 /// ```
+///
+/// # Safety when timeouts differ
+///
+/// Nodes may have different profiles and extensions, or not adapt at all. Timeouts decide only when
+/// a node campaigns or stops waiting:
+///
+/// * A voter stores its vote before it responds, and never votes differently for that leader ID. A
+///   late vote is therefore as valid as a prompt one. It counts only while the candidate's own vote
+///   is unchanged, and so its log and membership are too.
+/// * The leader lease only makes followers refuse votes. A node with a shorter one may cause a
+///   needless election, but the winner still needs a quorum and an up-to-date log. `hand_over` ends
+///   that lease early, and starts an ordinary election.
+/// * Reads use no lease. They count only responses to heartbeats that were sent after the read
+///   began. Any quorum that had elected a newer leader by then includes a node that rejects the
+///   heartbeat.
+/// * The key-value store renews its leases only after such a read. A later leader is therefore
+///   elected after the holder sent its request, and restarts the whole TTL, while the holder counts
+///   from sending.
+///
+/// Do not build a read lease on openraft's `millis_since_quorum_ack`. It dates a late response by
+/// the call that reported it, so the response may be older than it appears.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct RaftProfile {

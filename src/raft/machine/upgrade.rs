@@ -16,6 +16,90 @@ use super::{COMMAND_BYTES_MAX, StateMachine};
 /// the same entry of the log. Until then, the last three functions serve the requests of a node that
 /// has been upgraded. Where they return `None`, the request fails with
 /// [`NotUpgraded`](crate::RequestError::NotUpgraded).
+///
+/// Keep every old version in the program, because a new cluster and an old backup start from theirs
+/// too. If a rollout skips a version, the upgraded nodes serve no requests until it ends. You can
+/// return to the old program until the state has been converted. Afterwards, the old program
+/// refuses the data, and gets none as a new member.
+///
+/// Here a counter learns to reset itself, and remembers how often it has. The old version need not
+/// have planned for that.
+///
+/// ```
+/// # mod aqueduct { pub use aqueduct_raft as raft; }
+/// use aqueduct::raft::{Previous, StateMachine, Upgrade};
+/// use serde::{Deserialize, Serialize};
+///
+/// mod v0 {
+/// #   use super::aqueduct;
+///     #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+///     pub struct Counter(pub u64);
+///
+///     impl aqueduct::raft::StateMachine for Counter {
+///         const NAME: &str = "counter";
+///         type Command = u64;
+///         type Response = u64;
+///         type Query = ();
+///         type Answer = u64;
+///
+///         fn apply(&mut self, _index: u64, amount: u64) -> u64 {
+///             self.0 = self.0.saturating_add(amount);
+///             self.0
+///         }
+///
+///         fn query(&self, (): &()) -> u64 {
+///             self.0
+///         }
+///     }
+/// }
+///
+/// #[derive(Clone, Default, Serialize, Deserialize)]
+/// struct Counter {
+///     count: u64,
+///     resets: u64,
+/// }
+///
+/// #[derive(Serialize, Deserialize)]
+/// enum Command {
+///     Add(u64),
+///     Reset,
+/// }
+///
+/// impl StateMachine for Counter {
+///     const NAME: &str = "counter"; // the same in all versions
+///     type Command = Command;
+///     type Response = u64;
+///     type Query = ();
+///     type Answer = (u64, u64);
+///
+///     fn apply(&mut self, _index: u64, command: Command) -> u64 {
+///         match command {
+///             Command::Add(amount) => self.count = self.count.saturating_add(amount),
+///             Command::Reset => (self.count, self.resets) = (0, self.resets + 1),
+///         }
+///         self.count
+///     }
+///
+///     fn query(&self, (): &()) -> (u64, u64) {
+///         (self.count, self.resets)
+///     }
+///
+///     fn previous() -> Option<Previous<Self>> {
+///         let upgrade = Upgrade::<v0::Counter, Self> {
+///             state: |old| Counter { count: old.0, resets: 0 },
+///             // These three serve requests until every member has this version.
+///             command: |command| match command {
+///                 Command::Add(amount) => Some(*amount),
+///                 Command::Reset => None,
+///             },
+///             response: |count| count,
+///             query: |old, ()| Some((old.0, 0)),
+///         };
+///         Some(upgrade.into())
+///     }
+/// }
+/// # fn main() {}
+/// ```
 pub struct Upgrade<Old: StateMachine, New: StateMachine> {
     /// Converts the state. Like `apply`, it must be deterministic and must not panic.
     pub state: fn(Old) -> New,

@@ -1,4 +1,4 @@
-//! Classifies failed calls, as in the table "Errors reported to openraft" in `docs/RAFT.md`.
+//! Classifies failed calls, as in the table "Errors reported to openraft" at `RaftNet`.
 
 use std::fmt;
 

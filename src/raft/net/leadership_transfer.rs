@@ -28,6 +28,9 @@ where
     /// is the maximum election timeout plus [its extension](RaftNet::timeout_extension). A newly
     /// elected leader first waits until one election timeout has passed since its election.
     ///
+    /// With more than three voters, the term grows by two. Some followers must campaign before the
+    /// successor does, because openraft 0.9 has no other way to end their leader lease early.
+    ///
     /// # Cancel safety
     /// An election that has started continues.
     #[doc(alias = "transfer_leadership")]

@@ -25,6 +25,9 @@ pub struct NodeConfig {
     pub directory: PathBuf,
     /// The address to bind. The default is this node's address in `members`, unless that is a name
     /// which only this host maps to loopback.
+    ///
+    /// Set it to an address such as `0.0.0.0:7001` if this host maps the node's name to loopback,
+    /// as Debian does, and another member is remote. The node does not start otherwise.
     pub listen: Option<String>,
     /// The transport's settings. The default is plaintext.
     pub transport: Config,
