@@ -8,7 +8,8 @@
 //! * [`Pinger`] pings a peer that is otherwise silent.
 //! * [`Heartbeats`] tracks many nodes and detects restarts.
 //! * [`Monitor`] drives [`Heartbeats`] on a thread, and `detect::tokio::Monitor` in a task. Each
-//!   [`Beat`] is a datagram, so packet loss on the byte stream cannot delay it.
+//!   [`Beat`] is a datagram, so packet loss on the byte stream cannot delay it, and neither can a
+//!   slow reader. Congestion control does apply to it.
 //!
 //! All but the monitors are sans-I/O. Any packet counts as a sign of life, and [`PauseGuard`]
 //! discounts time during which this process was paused.

@@ -32,6 +32,9 @@ impl HeartbeatsConfig {
     ///
     /// A node is down after slightly less than 7 intervals of silence, and stalled after 50
     /// intervals without reading.
+    ///
+    /// That tolerates six lost heartbeats in a row, and more if they were irregular. With an
+    /// interval of 100 ms, false alarms are rare even at 5% loss and 50 ms of jitter.
     pub fn for_interval(interval: Duration) -> Self {
         HeartbeatsConfig {
             interval,
@@ -65,6 +68,15 @@ pub enum PeerEvent<N> {
 }
 
 /// A failure detector for a set of nodes, based on their heartbeats and on transport activity.
+///
+/// Each start of a node has a random *incarnation*. A new one is reported as
+/// [`PeerEvent::Restarted`], however fast the restart, and the heartbeats of older ones are
+/// ignored. A node that is down is still monitored, and neither an outage nor a stall delays the
+/// next detection.
+///
+/// Nodes may have different intervals. Each heartbeat announces its sender's, and the longer of the
+/// two counts, up to 100 times the receiver's. A driver of your own passes the heartbeat to
+/// [`Heartbeats::on_beat`] for that.
 ///
 /// ```
 /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }

@@ -75,12 +75,15 @@ pub trait Codec {
 pub struct Postcard;
 
 /// The JSON format.
+///
+/// It does not decode a value that is nested 128 levels deep.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Json;
 
 impl Postcard {
     /// Encodes a value, and checks that decoding gives the same value. The order within a collection
-    /// may differ, as that of a `HashMap` does, and strings are compared by their length.
+    /// may differ, as that of a `HashMap` does, and strings are compared by their length. Fields
+    /// with `#[serde(skip)]` are not compared.
     ///
     /// ```
     /// # use aqueduct_rpc as aqueduct;

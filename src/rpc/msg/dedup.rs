@@ -14,6 +14,8 @@ use super::ext::IdemKey;
 
 /// The limits of a [`DedupTable`]. A client's oldest unanswered call is admitted even if that
 /// client has reached its limits.
+///
+/// The defaults are 4,096 clients, each with 256 responses and 1 MiB.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DedupLimits {
     /// The maximum number of clients.

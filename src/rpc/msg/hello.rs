@@ -18,6 +18,10 @@ pub(super) const HELLO_BYTES_MAX: u32 = 4 << 10;
 
 /// The identity and parameters that each side sends first.
 ///
+/// A mismatch is refused before any call. That is no authentication: in secure mode, a handler gets
+/// the caller's key from `CallCx::peer_key`. Over TLS, pass the verified name of the certificate to
+/// [`Hello::expect_node`] on the client, and to `serve_io_of` on the server.
+///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::msg::Hello;

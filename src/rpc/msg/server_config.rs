@@ -12,6 +12,27 @@ use super::stamping::Stamping;
 use crate::detect::{Deadline, Pinger};
 
 /// Settings for an RPC server.
+///
+/// # Fairness
+///
+/// One connection gets at most half of the free handlers, and the queued calls of different
+/// connections are served round-robin.
+///
+/// # Overload
+///
+/// If calls keep arriving faster than the handlers finish, their wait can grow until every response
+/// is too late. The server notices when a call has waited for more than half of its timeout, and
+/// misses its deadline because too little of it was left. Until its queue is empty, the server then
+/// refuses other calls that have waited for more than half of theirs, if they have too little time
+/// left. Too little is less than twice the recent mean time of a handler, within 1/8 to 1/2 of the
+/// missed timeout.
+///
+/// A refused call gets [`code::OVERLOADED`](super::code::OVERLOADED), and was not executed. A burst
+/// in which no call misses its deadline is served whole.
+///
+/// Clients must set their timeout in [`CallOptions`](super::CallOptions) or
+/// [`ClientConfig`](super::ClientConfig), because the server cannot see a `tokio::time::timeout`
+/// around the call. It should be at least twice the handler's time, and eight RTTs.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
     /// How long to wait for a client's HELLO. Default 10 s.

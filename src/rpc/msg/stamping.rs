@@ -16,6 +16,11 @@ const COUNT_GROWTH: usize = 9;
 
 /// A logical clock that is attached to messages, such as [`Lamport`] or [`OwnClock`].
 ///
+/// A frame fits a vector clock of about 100 processes with 64-byte names. Beyond that, the clock
+/// learns no new processes, and a stamp that does not fit is omitted.
+///
+/// The methods must not block, because they may run on any thread that drives a stream.
+///
 /// ```
 /// # use aqueduct_rpc as aqueduct;
 /// use aqueduct::clock::OwnClock;

@@ -3,6 +3,10 @@
 //! Each connection and each handler is a task. Deadlines use tokio's clock. The runtime needs I/O
 //! and timers (`enable_all`).
 //!
+//! Concurrent calls share writes. When several requests or responses have arrived together, the
+//! tasks that are ready run before the next write. No timer is involved, so a lone call is written
+//! at once.
+//!
 //! ```
 //! # mod aqueduct { pub use {aqueduct_net::*, aqueduct_rpc::*}; }
 //! use aqueduct::msg::tokio::{CallCx, RpcClient, RpcServer};

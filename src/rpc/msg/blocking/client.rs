@@ -107,6 +107,8 @@ impl RpcClient {
     ///
     /// The callbacks of a client run one at a time, on a thread of the library, so a slow one
     /// delays the next.
+    ///
+    /// Responses queue up in memory behind a slow callback, without a limit.
     pub fn call_then(
         &self,
         method: u16,

@@ -69,14 +69,26 @@ impl RpcServer {
     /// Executes each call with an idempotency key at most once, for pools that use
     /// [`Pool::with_at_most_once`](super::Pool::with_at_most_once). Call it before serving.
     ///
-    /// A retry gets the stored response or error of the first execution. The retry fails with
-    /// [`code::SESSION_EXPIRED`](crate::msg::code::SESSION_EXPIRED) if the response was evicted or
-    /// streamed, or the server has restarted. A call gets the same error if this server did not
-    /// issue its key, as with a key from a [`Sequencer`](crate::msg::Sequencer). Calls without a
-    /// key are unaffected.
+    /// The server stores each result in memory, within the limits of `config`.
     ///
-    /// If a call has a key and a deadline, a broken connection does not cancel its handler. A
-    /// handler that returns [`Status::refused`] declares that it had no effect, and may run again.
+    /// | A retry finds | Result |
+    /// |---|---|
+    /// | No earlier attempt, or one that the handler refused | The call is executed |
+    /// | The handler still running | The pool retries until the result is there or the deadline passes |
+    /// | A stored response or error | The caller gets it |
+    /// | An evicted or streamed response | `SESSION_EXPIRED` |
+    /// | A restarted or different server | `SESSION_EXPIRED` |
+    /// | A server without the option | `RpcError::Unknown`, and the retry is not sent |
+    ///
+    /// In the last three cases, the call may have been executed. A handler that returns
+    /// [`Status::refused`] declares that it had no effect, and may run again. If a call has a key
+    /// and a deadline, a broken connection does not cancel its handler, but the deadline does.
+    ///
+    /// A key belongs to the client's `peer_key` in secure mode, and to its name with `serve_io_of`.
+    /// Any other client gets [`code::SESSION_EXPIRED`](crate::msg::code::SESSION_EXPIRED). So does
+    /// a key that this server did not issue, such as one from a
+    /// [`Sequencer`](crate::msg::Sequencer), so a server cannot combine the option with its own
+    /// `DedupTable`. Calls without a key are served as usual.
     ///
     /// ```
     /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_rpc::*}; }
