@@ -51,10 +51,14 @@ pub struct ClientConfig {
     /// attempt times out. A read can be served by any node, so its first attempts are shorter,
     /// starting at a quarter of this timeout. A write waits for as long as its node is heard from
     /// and no other node leads.
+    ///
+    /// Raise it if requests usually take longer, to avoid the retries.
     #[doc(alias = "attempt_timeout")]
     pub attempt: Duration,
     /// The node to try first for reads and watches. The default is the last known leader. Every
     /// node can serve linearizable reads.
+    ///
+    /// A linearizable read at a follower takes up to three RTTs between nodes.
     #[doc(alias = "preferred_node")]
     pub near: Option<String>,
     /// The settings of the client's connections, such as secure mode.
@@ -124,6 +128,51 @@ pub enum WriteOnce {
 /// failovers.
 ///
 /// Clones share the session, which expires a minute after the last one is dropped.
+///
+/// The client sends writes to the last known leader, and retries until its timeout. If the leader
+/// is slow, it also asks the other nodes for a new one. A node that stops leading responds to its
+/// pending requests at once, and the client repeats them at the new leader.
+///
+/// # Addresses
+///
+/// The nodes that you list define the client's cluster, so list only nodes of one cluster. The
+/// client also uses the addresses that the members have stored, but only if the node there has the
+/// same founding ID, which a cluster gets when it is created. It follows a restore or recovery at
+/// the listed nodes. It learns the stored addresses only over time, so list several nodes for a
+/// failover.
+///
+/// The stored addresses may not work from the client's host, as with published container ports or a
+/// load balancer. The client then finds the leader among the listed nodes. If it has not within
+/// 100 ms or eight round trips, a follower forwards its writes, renewals and membership changes,
+/// which adds a round trip between the nodes. The client looks for the leader again every 10 s. A
+/// follower of release 0.1.4 does not forward.
+///
+/// # Overload
+///
+/// The client runs up to 200 writes at once, of which 64 may exceed 64 KiB. It runs fewer while
+/// their responses fill the session's cache. Further writes wait, and their timeout starts only
+/// when they run, so a bulk load can take arbitrarily long. Nothing bounds that queue, so a program
+/// that may outpace the cluster for long should limit its pending writes.
+///
+/// Once a write has taken longer than [`ClientConfig::timeout`], the client adapts until the
+/// overload ends:
+///
+/// * Waiting writes that can still finish in time go first. Those that have waited for longer than
+///   the timeout still make up at least one in 16 of the writes that start.
+/// * If writes time out in the cluster, the client sends fewer at once, so that each takes about
+///   half of the timeout. The timeout keeps running while a write is held back for that reason. If
+///   it ends there, the write fails with [`KvError::Unavailable`].
+/// * A write that you cancel after it was sent counts as in flight for as long as other writes
+///   take, because the cluster still executes it. Cancelling before the timeout is no sign of
+///   overload.
+///
+/// Writes of up to 4 KiB, of up to 64 KiB and of more adapt separately, and the largest have their
+/// own connection. Large writes that time out thus do not hold back small ones. Reads do not adapt.
+///
+/// Once the cluster has worked off its backlog, writes succeed in time at nearly the rate that it
+/// can serve. But each client keeps at least one write of each size in flight. If the cluster
+/// cannot serve one write of every busy client well within the timeout, most writes time out,
+/// although many are applied.
 ///
 /// # Cancel safety
 /// A cancelled write is applied once or not at all.
@@ -341,6 +390,8 @@ impl KvClient {
     /// Reads one page of the keys that start with `prefix`. If a key is passed as `after`, the page
     /// begins with the first key that follows it.
     ///
+    /// Later pages may be from later revisions.
+    ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn range(
@@ -365,6 +416,15 @@ impl KvClient {
     /// none.
     ///
     /// Continue from the returned revision to see every event once.
+    ///
+    /// A partitioned or removed node ends its watches after about two election timeouts, and the
+    /// client moves to another. A watch that has missed nothing continues through unrelated writes
+    /// and restarts. A response has at most 1 MiB, plus one revision.
+    ///
+    /// Each node keeps the latest 8,192 events or 16 MiB in memory, and a persistent summary of
+    /// when other keys last changed. A watch fails only if no node has its events, or can rule them
+    /// out. The summary holds 2,048 keys or prefixes, merges similar keys, and starts over when a
+    /// node installs a snapshot.
     ///
     /// # Errors
     /// [`KvError::Compacted`] if the events are no longer available.

@@ -11,6 +11,11 @@ use super::answer::Versioned;
 ///
 /// A retry with the same `(client, seq)` gets the original response. Idempotent commands need no
 /// session and use `client` 0.
+///
+/// That holds under any leader, because responses are replicated state until the client
+/// acknowledges them. A command that was already acknowledged returns `Stale`. A session expires
+/// after 60 s of silence, and is never evicted to make room. After `SessionExpired`, the outcome of
+/// a retry is unknown.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Request {
     /// The session ID, a nonzero random number chosen by the client, or 0 for no session.
@@ -37,6 +42,23 @@ impl Request {
 }
 
 /// A command of the state machine.
+///
+/// A command's *revision* is the index of its log entry. Concurrent commands share an entry, unless
+/// they touch the same key or both grant or use leases. Those get consecutive entries, which are
+/// replicated together, so no command waits for another's round trip. The leader slows down new
+/// commands while 4,096 or 8 MiB are uncommitted.
+///
+/// | Command | [`Answer`](crate::Answer) |
+/// |---|---|
+/// | `Put`, `Delete` | `Written`, `Deleted` |
+/// | `Cas` | The same, or `NotExpected` |
+/// | `WriteOnce` | `Written` or `Already` |
+/// | `Txn` | `Txn` |
+/// | `LeaseGrant`, `LeaseRevoke` | `Granted`, `Revoked` |
+/// | `SessionOpen` | `Opened` |
+/// | `SessionClose`, `SessionExpire` | `Closed` |
+///
+/// An invalid command returns `Refused`, and changes nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Cmd {

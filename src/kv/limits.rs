@@ -16,6 +16,8 @@ pub(super) const RECORD_OVERHEAD: usize = 64;
 /// They affect which commands succeed, so all nodes must use the same ones. A request is never
 /// larger than 4 MiB.
 ///
+/// A peer or a snapshot with other limits is refused.
+///
 /// ```
 /// # mod aqueduct { pub use aqueduct_kv as kv; }
 /// use aqueduct::kv::{Cmd, Limits, Refusal};

@@ -63,6 +63,30 @@ const EXPIRY_BATCH_DELAY: Duration = Duration::from_millis(50);
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Storage
+///
+/// The whole state is in memory. `state.redb` follows it in batches, and the log is replayed after
+/// a crash. Writes continue while a snapshot is built. The log then keeps at most 4 MiB of older
+/// entries. For a reachable follower that needs them, it keeps up to 128 MiB or four times the
+/// state. Files that have become mostly empty are compacted. `docs/spec/STORAGE.md` has the
+/// formats.
+///
+/// # Limits
+///
+/// [`Limits`] bounds the data. A node also has these limits:
+///
+/// | Item | Limit |
+/// |---|---|
+/// | Members | 256, with addresses of 260 bytes |
+/// | Connections | 9,216, and 1,024 more that only other nodes can use |
+/// | Concurrent calls of clients | 3,072 watches, and 3,072 other calls |
+/// | Duration of a call | 15 s, or 120 s for a request over 64 KiB |
+/// | Wait at the start for a directory that is in use | 5 s |
+///
+/// A chain's replicas count as clients, and a client that writes more than 64 KiB at once has a
+/// second connection. Renewals can also use the 512 handlers for reads at followers, so that leases
+/// outlast an overload.
 pub struct KvNode {
     pub(crate) shared: Arc<NodeShared>,
     tasks: Mutex<JoinSet<()>>,

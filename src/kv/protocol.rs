@@ -87,6 +87,10 @@ pub(super) struct Written {
 }
 
 /// The consistency level of a read.
+///
+/// Any node serves reads, unless its Raft has stopped. One that knows that it is no member refuses
+/// `Sequential` and `Eventual` reads, but can still be backed up. A removed node may never learn of
+/// its removal, so stop it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Consistency {
     /// Sees every write that completed before the read began. Needs a majority.

@@ -57,6 +57,11 @@ pub struct Restored {
 ///
 /// This blocks the calling thread while it reads and writes files.
 ///
+/// Leases start their TTL again. A lock that was taken after the backup is free at once, and its
+/// holder learns that only at its next renewal. A node of the old cluster stops when it meets the
+/// new one. If instead the old cluster has a leader that was started before the new one first ran,
+/// the new one stops for good.
+///
 /// # Errors
 /// See [`RestoreError`]. The whole backup is verified before anything is written.
 ///

@@ -105,6 +105,11 @@ pub(crate) struct NodeArguments {
     pub(crate) listen: String,
     /// The cluster's initial members, as ID=ADDRESS,... The member with the lowest ID creates the
     /// cluster if needed. Without --join, a new node waits to be added with `add-learner`
+    ///
+    /// That member waits 8 s for all the others, and after that for a majority. It creates no
+    /// cluster if one of them already has data. A list that differs from the stored members is
+    /// ignored with a warning. If two nodes try to create the cluster at once, with different lists
+    /// that share a running node, at least one of them exits with an error.
     #[arg(long, value_delimiter = ',')]
     pub(crate) join: Vec<String>,
     /// Replace the stored addresses of the members with those in --join
@@ -124,6 +129,20 @@ pub(crate) struct NodeArguments {
     #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
     pub(crate) admin: Vec<PathBuf>,
     /// Files of the public keys that may only read
+    ///
+    /// On a node that has --allow, these files take rights away, so skipping an entry could let a
+    /// reader write. The node therefore does not start if a file is empty, missing or unreadable,
+    /// or has a bad entry.
+    ///
+    /// If a file gets a bad entry or becomes unreadable while the node runs, every writer of
+    /// --allow is refused until the file is corrected. If it becomes empty or goes missing, writers
+    /// continue, but new ones are refused until it has a key. To remove the last reader, restart
+    /// without --reader. Administrators, nodes and correctly listed readers keep their rights, and
+    /// removing a key still revokes it.
+    ///
+    /// A node cannot notice an entry that is deleted, commented out as a whole, or mistyped into
+    /// another valid key. If that reader is also in --allow, it becomes a writer, so list it only
+    /// here.
     #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
     pub(crate) reader: Vec<PathBuf>,
 }
@@ -258,6 +277,8 @@ pub(crate) enum Write {
         nodes: Nodes,
     },
     /// Acquire a lock and hold it until Ctrl-C
+    ///
+    /// The command exits with 1 as soon as it learns that it has lost the lock.
     Lock {
         name: String,
         /// Seconds until the lock is released if this process dies
@@ -267,6 +288,8 @@ pub(crate) enum Write {
         nodes: Nodes,
     },
     /// Run for leader of a named election, and lead until Ctrl-C
+    ///
+    /// The command exits with 1 as soon as it learns that it no longer leads.
     Elect {
         name: String,
         /// The name to publish as the leader
@@ -333,6 +356,10 @@ pub(crate) enum Members {
         nodes: Nodes,
     },
     /// Let a member start over with an empty directory, and wait until it has caught up
+    ///
+    /// Start the node only when this command says that it is added, because it is refused until
+    /// then. If you interrupt the command, run it again, and then restore the voters with
+    /// change-membership.
     ReplaceMember {
         id: u64,
         /// The address of the replacement node [default: the member's current address]
@@ -353,6 +380,11 @@ pub(crate) enum Members {
 pub(crate) enum Recovery {
     /// Write a backup of the running cluster to a file. Replaces only an earlier backup of the same
     /// cluster
+    ///
+    /// The backup is verified before it replaces the old file. The command refuses to replace a
+    /// backup with a higher revision, or one of another cluster. A restored or recovered cluster
+    /// counts as another. On Unix, each backup has mode 0600, so if another user collects it,
+    /// change the mode after each run.
     Backup {
         file: PathBuf,
         #[command(flatten)]
@@ -362,6 +394,14 @@ pub(crate) enum Recovery {
     },
     /// Restore a backup into the directory of ONE node of a new cluster. The other nodes start
     /// empty
+    ///
+    /// A damaged backup is refused before anything is written, and an interrupted restore can be
+    /// repeated. Records keep their revisions. New revisions, lease IDs and fencing tokens continue
+    /// from the Unix time in microseconds, so they exceed those of every earlier cluster, provided
+    /// that the clock is right.
+    ///
+    /// A node of the old cluster stops when it meets the new one. If instead the old cluster has a
+    /// leader that was started before the new one first ran, the new one stops for good.
     Restore {
         file: PathBuf,
         #[command(flatten)]
@@ -372,6 +412,13 @@ pub(crate) enum Recovery {
     },
     /// Start a new cluster from one stopped node after a majority is lost for good. Writes that
     /// this node never received are lost
+    ///
+    /// The command refuses if the cluster still works, and names another survivor if that has newer
+    /// data. Neither silence nor a closed port proves that a member has stopped, because a firewall
+    /// can cause both. An interrupted recovery can be repeated.
+    ///
+    /// If the cluster uses keys, add --key and --peer. If no key is left, stop the other survivors
+    /// and name them in --lost. Their data is then not compared.
     Recover {
         #[command(flatten)]
         directory: Directory,
@@ -431,6 +478,10 @@ pub(crate) fn format_members(members: &BTreeMap<u64, String>) -> String {
 #[derive(Args)]
 pub(crate) struct ChainGuard {
     /// Proceed even if this changes the keys or leases of a running chain, which can stop it
+    ///
+    /// Without this flag, a change of such a key first waits up to --timeout for the leases of
+    /// stopped replicas to end. The check guards against mistakes. It is no access control, because
+    /// the library's client does not make it.
     #[arg(long)]
     pub(crate) force: bool,
 }

@@ -23,6 +23,18 @@ const CLOCK_CHECK: Duration = Duration::from_millis(500);
 /// A lease that is renewed until it is dropped.
 ///
 /// **It can be lost at any time.** Check [`Lease::is_held`] before acting, and use fencing tokens.
+///
+/// Only the leader tracks deadlines. A lease never expires early, but may expire late, whatever
+/// timeouts the nodes use:
+///
+/// * A new leader restarts every TTL. With one failover, a lease lasts at most twice its TTL plus
+///   the failover time.
+/// * A renewal needs a majority, and an expired lease is not renewed.
+/// * The holder counts 90% of the TTL from when it *sent* the request, which tolerates 5% drift in
+///   each clock.
+///
+/// A holder that is cut off thus learns of its loss a tenth of the TTL before the lease can expire.
+/// If the lease is revoked, the holder learns that only at its next renewal.
 #[derive(Debug)]
 pub struct Lease {
     id: u64,
