@@ -76,6 +76,20 @@ pub enum ReadFrom {
 /// A client of one chain. Each write is applied at most once, across retries and failovers.
 ///
 /// Clones share the connections and the session. See [`ChainNode`](crate::ChainNode) for an example.
+///
+/// A client stays with its chain. If a member's address leads to another chain of the same name,
+/// the replica there refuses the client, unless either is of release 0.1.4.
+///
+/// A command, query or answer that postcard cannot read fails with [`ChainError::Invalid`], and
+/// such a response with [`ChainError::Unknown`].
+///
+/// # Overload
+///
+/// A client runs up to 120 reads and 120 writes at once, of which 30 may exceed 64 KiB. Further
+/// calls wait, and their timeout includes that wait. Once a call has taken longer than its timeout,
+/// the client sends fewer at once until the overload ends, as [`KvClient`]
+/// does with its writes. It too keeps at least one call of each size in flight, so it cannot help
+/// if there are too many busy clients.
 #[derive(Debug)]
 pub struct ChainClient<S> {
     shared: Arc<Shared>,

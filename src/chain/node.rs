@@ -64,6 +64,41 @@ use crate::wire::NodeStatus;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Your own state machine
+///
+/// The state is held in memory. A replica does not start on data that it would misread, as
+/// [`StateMachine`] describes. If its types differ in that way from a member's, it stops with
+/// [`NodeError::Incompatible`] before it joins, and a client with such commands or responses cannot
+/// connect.
+///
+/// A snapshot of your own type is read back before it replaces the log, which takes memory for a
+/// second copy of the state. If it is unreadable, the replica stops and keeps its log. `Store`
+/// needs no such copy. Writes continue during a snapshot, which is written, sent and read as a
+/// stream.
+///
+/// # Replicas that make no progress
+///
+/// A replica that still has its lease leaves by itself if it holds up the chain:
+///
+/// * After 2 leases of silence from its successor, if its predecessor is silent too or it cannot
+///   reach the member after its successor.
+/// * After 3 leases of silence from its predecessor.
+/// * After 3.5 leases in one disk operation, unless it is the only member.
+///
+/// It asks to join again once its disk responds, and it and the tail can reach each other. It first
+/// waits one lease, and twice as long after each further failure, up to 32 leases.
+///
+/// # Limits
+///
+/// | Item | Limit |
+/// |---|---|
+/// | Members | 16 |
+/// | A command, query or response | 4 MiB |
+/// | Uncommitted writes | 1 MiB at the head, and 10 MiB elsewhere |
+/// | Writes that the tail keeps for a joiner | 64 MiB, and then commits wait |
+/// | Connections | 8,192, and 1,024 more that only other replicas can use |
+/// | Sessions | 16,384, with 64 MiB of responses |
 pub struct ChainNode<S: StateMachine> {
     shared: Arc<Shared<S>>,
     stop: watch::Sender<Stop>,
@@ -180,6 +215,9 @@ impl<S: StateMachine> ChainNode<S> {
     }
 
     /// Waits until the replica is a member of its chain.
+    ///
+    /// That lasts for as long as the control plane is unreachable, and [`NodeStatus::problem`] says
+    /// why.
     ///
     /// # Errors
     /// The cause, if the node has stopped.

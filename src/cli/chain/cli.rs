@@ -127,6 +127,11 @@ pub(crate) struct NodeArguments {
     /// Restart a chain that has no running member, from this replica's data. The chain loses the
     /// writes that this replica lacks, and replicas that have them refuse to join. Use this for one
     /// start only. It stops applying once the replica finds a running member
+    ///
+    /// The replica drops the flag with a warning when the tail connects to it, a member answers its
+    /// status request, or a member changes the membership. It then joins or waits like any other
+    /// replica. A lease alone proves nothing, because it outlasts a killed member. Do not leave the
+    /// flag in a service file: if the replica starts while all members are down, it takes over.
     #[arg(long)]
     pub(crate) recover: bool,
     /// Join a chain even if it lacks committed writes of this replica, whose data is then moved to
@@ -190,6 +195,9 @@ pub(crate) enum ClientCommand {
     },
     /// Print the replicas from head to tail. Fails unless every member is serving and writes can
     /// commit
+    ///
+    /// It notices a silent neighbor after one lease, and a hung disk or stalled writes after two. A
+    /// hung disk is noticed only once there is something to write.
     Status {
         #[command(flatten)]
         target: Target,
