@@ -18,6 +18,8 @@ impl Stream {
     /// On a slow link, that queue can hold seconds of data, unless you set a
     /// [maximum age](Stream::set_datagram_max_age).
     ///
+    /// Queued datagrams are sent before the FIN of a shutdown or drop.
+    ///
     /// ```
     /// # use aqueduct_net as aqueduct;
     /// use aqueduct::{Listener, Stream};
@@ -48,7 +50,8 @@ impl Stream {
     /// An older datagram is dropped and counted in
     /// [`Info::datagrams_expired`](aqueduct_proto::Info::datagrams_expired). The limit also applies
     /// to those that are queued already. It does not include the time in the network. To keep that
-    /// short too, datagrams with a limit pause for a round trip when the RTT shows a growing queue.
+    /// short too, datagrams with a limit pause for a round trip when the RTT has risen by 100 ms
+    /// and by half.
     ///
     /// # Errors
     /// `InvalidInput` if the age is zero.

@@ -22,12 +22,36 @@
 //! silence, and keeps the connection that opens first. If both open, the server sees the other one
 //! close without data.
 //!
-//! The process remembers where aqueduct has failed, and gives TCP the head start there: for up to
-//! 30 s after repeated lost races, and for 2 s to 10 minutes or more after streams that the path has
-//! stopped carrying. `docs/SEMANTICS.md` has the rules.
-//!
 //! A stream never changes its protocol, and no byte is inspected or added. So TLS works above both,
 //! and so do protocols in which the server speaks first.
+//!
+//! A [monitor](crate::monitor) does not count plain TCP streams. When a client takes TCP, its other
+//! attempt counts as refused or aborted.
+//!
+//! # After failures
+//!
+//! The process remembers aqueduct's failures at the last 1,024 addresses that had one, and gives
+//! TCP the head start there for a while:
+//!
+//! | Failures in a row | 1 | 2 | 3 | 4 or more |
+//! |---|---|---|---|---|
+//! | TCP opened first despite aqueduct's head start | No change | 2 s | 8 s | 30 s |
+//! | A stream failed | 2 s | 30 s, 8 connects | 2 min, 32 connects | 10 min, 128 connects |
+//!
+//! Connections that overlap count as one failure. A slow application or a reset is no failure. A
+//! stream has failed in these cases:
+//!
+//! * It is dropped or ends after data or probes have gone unanswered for 250 ms and four RTTs.
+//! * They go unanswered for 10 s and four RTTs.
+//! * It has failed over at least twice, and on average more than once in 10 s.
+//!
+//! After two or more failed streams, one connect tries aqueduct again, and the others follow 15 s
+//! later unless that stream fails too. Its request can fail, so block UDP entirely on a path that
+//! cuts flows.
+//!
+//! Lost races are forgotten when aqueduct wins one. Failed streams are forgotten when a later one
+//! of at least the same size closes normally without a failover, or after 10 minutes back on
+//! aqueduct.
 //!
 //! # Configuration
 //!

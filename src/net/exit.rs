@@ -63,7 +63,9 @@ pub fn set_exit_drain(timeout: Duration) {
 ///
 /// The same happens automatically when `main` returns or panics, and on Unix also when any thread
 /// calls `std::process::exit`. On Windows, drop a guard before `process::exit`, at the end of a
-/// DLL's work, or in a program that is built with Rust older than 1.90.
+/// DLL's work, or in a program that is built with Rust older than 1.90. In the first two cases,
+/// Windows ends all other threads before it runs an exit handler. In the third, `std` closes all
+/// sockets when `main` returns.
 ///
 /// A peer buffers up to 4 MiB beyond its window for an exiting process, so the exit seldom waits
 /// for the peer's application. If more data remains, the exit waits as long as a peer acknowledges
@@ -77,6 +79,14 @@ pub fn set_exit_drain(timeout: Duration) {
 ///
 /// Threads that still hold a stream can no longer write to it. Their reads fail if any received
 /// data was discarded.
+///
+/// If only FINs or RSTs are left, the exit waits 2 s for progress. After 10 s without progress, it
+/// says on stderr what it is waiting for. Connections that failed before the exit are not reported.
+/// After a signal has ended the wait, the library restores the program's handlers and repeats the
+/// signal, which has its usual effect. A signal that the program ignores does not end the wait.
+///
+/// `process::exit` is safe in a panic hook or a callback. It skips an event loop whose lock is
+/// held.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;

@@ -38,6 +38,39 @@ use crate::runtime::{self, Backlog, Limit, OwnedConnection};
 /// assert_eq!(server.peer_addr()?, peer);
 /// # Ok::<(), std::io::Error>(())
 /// ```
+///
+/// # Further sockets
+///
+/// Linux's traditional receive buffer of 212,992 bytes holds a few hundred small requests. A
+/// running server drains it into its own memory, but one that waits for its CPU quota cannot. So on
+/// Linux, a listener opens further sockets on its port once it has more connections than its buffer
+/// holds datagrams: over 184 with that buffer. It opens as many as add up to 4 MiB, but at most 16
+/// for the address, and fewer if those of a shard would exceed an eighth of `net.ipv4.udp_mem`.
+/// They stay open, and pass to the next process in a restart.
+///
+/// * The source address and port select the socket. The streams of one client `Endpoint` therefore
+///   still share one buffer.
+/// * The sockets have `SO_REUSEPORT`, as those of several shards do. **A process of the same user
+///   that also sets this option can then bind the port.** If it binds one address of a wildcard
+///   listener, it takes the packets to that address. Otherwise it receives nothing.
+/// * Such a process can also get the port by accident when it binds port 0. Listen on a port
+///   outside `net.ipv4.ip_local_port_range` to prevent that.
+/// * A listener keeps one socket if its buffer exceeds 2 MiB, or if the socket came from
+///   [`Listener::from_socket`] or from a `Socket` with `set_reuseport` or a device.
+/// * It also keeps one, and logs a warning, if fewer than 32 descriptors would stay free, or if it
+///   lacks the privilege to bind its port again.
+///
+/// # After a drop
+///
+/// `docs/DEPLOYING.md` has the conditions for a restart. It also works while the old process keeps
+/// its `Endpoint`, which can still connect, and while it waits to exit. The old process needs two
+/// threads and three descriptors for it, however many streams it has. Those streams still follow a
+/// peer's address change, and the socket keeps its TTL and DSCP. At most 32 dropped listeners can
+/// share one address, and the next keeps the port until its streams end.
+///
+/// The sockets of dropped listeners and streams take at most 1/32 of the descriptor limit per
+/// shard, or 256. Beyond that, a listener's socket is closed once its streams are dropped and their
+/// data is acknowledged. Peers that have not closed yet can then read, but no longer write.
 pub struct Listener {
     listening: Arc<Listening>,
 }

@@ -4,6 +4,9 @@
 //! connection raises one, and so do free space after a full buffer, a closed half and an error. A
 //! stream or listener needs two file descriptors for this.
 //!
+//! A program must therefore accept and read until `WouldBlock`. A failure can raise two events:
+//! both report the error, and only the second is writable. There are no priority events.
+//!
 //! ```
 //! # use aqueduct_net as aqueduct;
 //! use aqueduct::mio::{Listener, Stream};
@@ -21,10 +24,12 @@
 //!     poll.poll(&mut events, None)?;
 //!     for event in &events {
 //!         if event.token() == Token(0) {
-//!             match listener.accept() {
-//!                 Ok((mut stream, _)) => stream.write_all(b"hello")?,
-//!                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-//!                 Err(error) => return Err(error),
+//!             loop {
+//!                 match listener.accept() {
+//!                     Ok((mut stream, _)) => stream.write_all(b"hello")?,
+//!                     Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+//!                     Err(error) => return Err(error),
+//!                 }
 //!             }
 //!         } else if event.is_readable() {
 //!             match client.read_to_string(&mut answer) {

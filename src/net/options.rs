@@ -62,6 +62,8 @@ impl Stream {
     /// are held for up to 250 µs to be combined. A flush or a read sends the held data at once.
     /// Unlike with Nagle's algorithm, nothing waits for an acknowledgement.
     ///
+    /// On a local path with 256 KiB in flight, writes are combined even with `nodelay`.
+    ///
     /// # Errors
     /// Never fails.
     pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {

@@ -28,6 +28,14 @@ use crate::runtime::{self, ConnectionRef, Limit, OwnedConnection, Shard, Side, S
 /// Dropping the last handle delivers written data in the background and then closes the connection.
 /// A normal exit waits for that delivery; see [`ExitGuard`](crate::ExitGuard).
 ///
+/// A dropped stream keeps its socket until its data is delivered. Beyond 1/32 of the descriptor
+/// limit, or 256, such connections migrate to a shared socket. One with undelivered data stays
+/// until its peer answers there, which a load balancer may prevent. One from a `Socket` with an
+/// address, device or TOS always stays.
+///
+/// A blocking write returns when all its data is buffered. A short write means non-blocking mode, a
+/// timeout, or a failure that the next call reports.
+///
 /// ```
 /// # use aqueduct_net as aqueduct;
 /// use aqueduct::{Listener, Stream};
@@ -62,6 +70,10 @@ impl Stream {
     /// Several addresses are raced as in RFC 8305: families alternate, and the next attempt starts
     /// after 250 ms or a failure. If the path fails later, the stream fails over to a new socket,
     /// or to another of these addresses at which the same server responds.
+    ///
+    /// At most 64 addresses are tried, 16 at a time. Each attempt has a new socket in the caller's
+    /// network namespace. A failover takes one more descriptor for a while. In a process, those
+    /// take at most 1/8 of the descriptor limit or 1,024, and none of the last 8 descriptors.
     ///
     /// # Errors
     /// Returns the error of the last attempt:
@@ -137,7 +149,7 @@ impl Stream {
         Ok(peer)
     }
 
-    /// Returns the local address.
+    /// Returns the local address that the stream had when it was opened.
     ///
     /// # Errors
     /// Never fails.
@@ -233,6 +245,8 @@ impl Stream {
     }
 
     /// Returns the peer's certificates, the server name and the ALPN name, in secure mode.
+    ///
+    /// The stream keeps the peer's chain in memory, which takes at most 25 KB of certificates.
     pub fn tls_info(&self) -> Option<TlsInfo> {
         self.conn()
             .inspect(|state| state.connection().tls_info().cloned())

@@ -41,6 +41,22 @@
 //! connections on other systems, and connections opened outside a runtime. So these types work with
 //! any executor.
 //!
+//! # Differences from tokio
+//!
+//! * These types work outside a runtime, and after theirs was dropped. A host name is then resolved
+//!   on a thread of its own.
+//! * A connect races the addresses of a name, but only in a runtime on Linux.
+//! * `into_std` moves the stream's event loop to a background thread.
+//! * `set_linger` is not deprecated, because a drop never blocks.
+//! * The buffer sizes and the keep-alive of a [`Socket`] apply to each stream. Keep-alive starts
+//!   after 15 s.
+//! * `set_reuseaddr` has no effect, because TIME_WAIT holds no port.
+//! * With `set_reuseport`, connections may be reset when a listener joins or leaves. Prefer shards.
+//! * `try_read_buf` reads at most 256 KiB per call.
+//! * `quickack`, `from_std_stream` and raw descriptors are unavailable.
+//!
+//! Like tokio's types, these panic in a runtime without `enable_io`.
+//!
 //! # Cancel safety
 //! Each async method documents its cancel safety. Cancelling never loses or duplicates data or
 //! accepted connections.

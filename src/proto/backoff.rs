@@ -3,6 +3,9 @@
 //! The wait doubles up to 2 s. In a long silence, it then grows to an eighth of the time so far, up
 //! to a minute. That is more often than TCP retransmits, so a stream resumes soon after an outage.
 //! Jitter spreads out the clients that began together. SYNs, TLS flights and probes all use it.
+//!
+//! The price is a longer queue after a pause. If a link of 1 Mbit/s or less has held the probes of
+//! a hundred separate processes, it takes longer to drain than with TCP.
 
 use std::num::NonZeroU16;
 use std::time::Duration;

@@ -320,6 +320,12 @@ impl Config {
     /// connection: only an ICMP error or a reset does.
     ///
     /// The default is 15 s, and the range is 1 ms to 365 days. Jitter adds up to 10%.
+    ///
+    /// A client that waits for a response probes 1, 3 and 7 s after its request, so that the
+    /// response finds a new NAT port. It stops doing so once two writes have gone without a
+    /// response, or up to eight if the server has responded before. A response or a write shutdown
+    /// brings the early probes back. Until then, a response that meets a new port waits for the
+    /// next write or probe.
     #[must_use]
     pub fn with_idle_probe(mut self, interval: Option<Duration>) -> Self {
         self.idle_probe = interval;
@@ -357,6 +363,9 @@ impl Config {
     /// A server then computes a signature and keeps state before it has validated the client's
     /// address, for at most [`FAST_HANDSHAKES_MAX`](crate::limits::FAST_HANDSHAKES_MAX) clients at a
     /// time. With `false`, it keeps nothing until then.
+    ///
+    /// Spoofed SYNs can occupy those places for 30 s after their last packet. That costs the server
+    /// about two signatures per second, and honest clients the saved round trip.
     #[must_use]
     pub fn with_fast_handshake(mut self, is_enabled: bool) -> Self {
         self.fast_handshake = is_enabled;
@@ -406,6 +415,10 @@ impl Config {
     /// The buffer grows to twice the congestion window. On loopback, or if the RTT is below 250 µs,
     /// it stops growing at 1 MiB. Only queued data uses memory. The default is 64 MiB, and the
     /// range is [`Config::send_buffer`] to 1 GiB.
+    ///
+    /// The buffer returns to its initial size after an idle second, and takes no more than that
+    /// size beyond the peer's window. If both sides write and neither reads, it grows to 4 MiB
+    /// while half of the memory budget is free.
     #[must_use]
     pub fn with_send_buffer_max(mut self, bytes: usize) -> Self {
         self.send_buffer_max = bytes;
@@ -437,6 +450,9 @@ impl Config {
     ///
     /// Only received data uses memory. The default is 64 MiB, and the range is
     /// [`Config::receive_window`] to 1 GiB.
+    ///
+    /// On loopback, or if the RTT is below 250 µs, the window stops at 1 MiB. Below 1 ms, it is
+    /// also limited to half the socket buffer. It returns to its initial size after an idle second.
     #[must_use]
     pub fn with_receive_window_max(mut self, bytes: u32) -> Self {
         self.receive_window_max = bytes;
@@ -553,6 +569,21 @@ impl Config {
     /// of data, it uses its spare congestion window for repair packets, so that a loss does not
     /// cost a round trip. Turn FEC off on metered links. If either side turns it off, neither sends
     /// repair packets.
+    ///
+    /// At 5% loss, it sends this much, including headers:
+    ///
+    /// | Messages | Bytes, relative to the data packets alone |
+    /// |---|---|
+    /// | Up to 512 bytes, at least every 20 ms or every quarter of the RTT | About 2 |
+    /// | Others that fit in one packet, and handshakes | About 3 |
+    /// | 20 kB | About 1.4 |
+    /// | 1 MB or more | About 1.15, and less for a transfer of many round trips |
+    ///
+    /// Repair pauses above 15% loss, and while a queue stands from one message to the next. The
+    /// packets lost in an outage do not count. A new connection starts from the loss that earlier
+    /// ones to the same peer have seen, so its handshake and first request are protected too. A
+    /// receiver retains up to 1 MiB of what it has read for decoding, or 48 KiB once a quarter of
+    /// the memory budget is in use.
     #[must_use]
     pub fn with_fec(mut self, fec: bool) -> Self {
         self.fec = fec;
@@ -594,7 +625,7 @@ impl Config {
         self.max_burst_segments
     }
 
-    /// Writes a qlog trace of each connection to its own file in `dir`; see `docs/TRACES.md`.
+    /// Writes a qlog trace of each connection to its own file in `dir`; see `docs/spec/QLOG.md`.
     ///
     /// This is short for [`Config::with_traces`] with [`Traces::in_dir`].
     ///

@@ -107,6 +107,11 @@ pub enum PeerFault {
 }
 
 /// The reason why a secure connection could not be opened or continued.
+///
+/// `Untrusted` and `NotAllowed` have the kind `PermissionDenied`, and `PlaintextPeer` has
+/// `ConnectionRefused`. The peer's alerts about this side's key, certificate or server name give
+/// `NotAllowed`, and `decrypt_error` gives `Tampered`. Neither holds the alert, which a stream's
+/// `StreamError::Failed` has in its field `alert`.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SecureError {

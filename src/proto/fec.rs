@@ -3,6 +3,19 @@
 //! A *block* is a range of the stream. A block that fits in one packet is protected by sending
 //! copies of it, and a longer one by the code of `sparse.rs`. Small messages share the repair
 //! packets of `sliding.rs`. `schedule.rs` decides what to send, and `spare.rs` whether it fits.
+//!
+//! Repair does not wait until the controller has evidence of random loss. Messages rarely give such
+//! evidence, so their tail latency would rise.
+//!
+//! # Known weaknesses
+//!
+//! * A block covers at most the last 32 MiB of a burst. Among small messages, a receiver restores
+//!   at most 1,280 missing bytes at once.
+//! * Large messages that overflow a very short queue look like random loss. Repair then adds about
+//!   a fifth to the bytes, and saves no time.
+//! * If messages use more than half of a lossy link, repair builds a queue for a few round trips
+//!   before it stops. It tries again less and less often.
+//! * A series of very short connections underestimates the loss, and so gets fewer copies.
 
 mod format;
 mod redundancy;

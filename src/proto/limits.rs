@@ -20,7 +20,7 @@ pub const TCP_PACKET_MAX: usize = 16_384;
 /// The most TCP connections on one address that are unused or in a TLS handshake. A quarter of the
 /// descriptor limit applies if that is less.
 pub const TCP_PENDING_MAX: usize = 1_024;
-/// How long such a TCP connection stays open.
+/// How long such a TCP connection stays open. While the backlog is full, it is [`COOKIE_LIFE`].
 pub const TCP_PENDING_LIFE: Duration = Duration::from_secs(5);
 
 /// The most datagrams in one batch, which is the kernel's limit for one GSO call.
@@ -93,9 +93,14 @@ pub const FIN_WAIT_2_LIFE: Duration = Duration::from_secs(60);
 /// The most trace events that a connection buffers. The driver collects them after every input.
 /// Even with 200,000 packets in flight, one ACK or timeout produces fewer events than this.
 pub const TRACE_RECORDS_MAX: usize = 1 << 18;
-/// How long a client waits for the TLS handshake, and a server for the next packet of it.
+/// How long a client waits for the TLS handshake, and a server for the next packet of it. A server
+/// waits 120 s in all.
 pub const TLS_HANDSHAKE_LIFE: Duration = Duration::from_secs(30);
 /// The most bytes that the unfinished TLS handshakes on one shard of a listener hold.
+///
+/// With pinned keys, that is room for up to 5,100 handshakes that wait for their signature, and
+/// 2,700 signed ones, of which one IPv4 /24 or IPv6 /56 gets 2,100. Each kilobyte of the server's
+/// certificates adds about a quarter to the memory of a signed handshake.
 pub const TLS_HANDSHAKES_MEMORY: usize = 56_000_000;
 /// The most TLS handshakes in progress on one shard of a listener. They reach
 /// [`TLS_HANDSHAKES_MEMORY`] first.

@@ -10,8 +10,11 @@
 //!   Writer                    qlog 0.3 in JSON-SEQ                       any io::Write
 //! ```
 //!
-//! Open a trace in qvis, or draw it with the `plot` example. `docs/TRACES.md` describes the events
-//! and their cost.
+//! Open a trace in qvis, or draw it with the `plot` example. `docs/spec/QLOG.md` lists the events.
+//!
+//! An active trace costs about 0.5 kB of output per data packet, and 64 KiB of memory. An inactive
+//! one costs one branch per packet. `Config::with_traces` selects connections and supplies custom
+//! writers, in the simulator too. A custom driver calls `Connection::start_trace` and `take_trace`.
 //!
 //! Most events come from comparing the connection's state before and after an input, so tracing
 //! never changes the packets sent. Without the `trace` feature, a [`Log`] is zero-sized.

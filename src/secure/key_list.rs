@@ -108,6 +108,9 @@ pub fn parse_public_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<Pee
 /// Like [`read_public_keys`], but also takes the Ed25519 keys from the output of `ssh-keyscan` for
 /// one host.
 ///
+/// Hashed names count as several hosts only if they have two keys of the same type. So select a
+/// host from a hashed `known_hosts` file with `ssh-keygen -F HOST`, too.
+///
 /// # Errors
 /// If the file cannot be read, has no usable key, has a bad entry, or names several hosts.
 pub fn read_server_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {

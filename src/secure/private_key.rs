@@ -1,4 +1,7 @@
 //! A private key and its file.
+//!
+//! The default provider is ring, because aws-lc-rs takes longer to build, and is no faster on a CPU
+//! without VAES.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -39,6 +42,8 @@ impl PrivateKey {
 
     /// Loads a PEM file with an unencrypted Ed25519, ECDSA or RSA key, such as one from
     /// `openssl genpkey -algorithm ed25519`, or an Ed25519 key from `ssh-keygen`.
+    ///
+    /// The file is UTF-8, or UTF-16 with a byte order mark.
     ///
     /// # Errors
     /// If the file cannot be read or has no such key.

@@ -212,6 +212,10 @@ impl Security {
     /// If the number is below 2^20, an update also waits until the peer has acknowledged a packet
     /// sent with the current key (RFC 9001 s6.1). A key then lasts at least one round trip, and at
     /// most 2^20 packets.
+    ///
+    /// An update limits the use of each key, but does not erase it, because rustls keeps the
+    /// secrets of both directions together. A stream recovers from up to 2^25 lost packets in a
+    /// row, or from 2^23 with short-lived keys.
     #[must_use]
     pub fn with_packets_per_key(mut self, packets: u32) -> Self {
         let packets = packets.clamp(64, 1 << KEY_LIFE_LOG2).next_power_of_two();

@@ -12,7 +12,7 @@ face=${1:-aqueduct}
 work=target/tokio-suite
 crate=$work/$face
 
-# Tests that cannot apply, each with its reason; docs/SEMANTICS.md, "Async", names the difference.
+# Tests that cannot apply, each with its reason; src/net/tokio.rs names the difference.
 # Functions of tcp_accept_ready.rs that look into the socket's queue behind tokio's back, by socket2 and its descriptor, and who call them.
 descriptor="looks into the queue of a raw descriptor"
 excluded=(

@@ -392,7 +392,7 @@ fn every_event_has_required_qlog_fields() {
     let packets = run.infos[0].packets_sent + run.infos[0].packets_received;
     let each = run.client.len() as f64 / packets as f64;
     println!("{each:.0} bytes for each packet sent or received");
-    assert!(each < 1_000.0, "docs/TRACES.md says what a packet costs");
+    assert!(each < 1_000.0, "src/proto/trace.rs gives a packet's cost");
 }
 
 fn assert_packet_complete(data: &Value) {

@@ -25,6 +25,9 @@ use super::sys::{AtomicBool, Condvar, Mutex, MutexGuard, Registry, Standby, lock
 
 /// The interval at which the background thread checks the driver lock while its pickup is deferred. It
 /// takes a lock that stays free within two such ticks.
+///
+/// Other connections may wait for that long, so a longer tick would delay them. Watching the socket
+/// instead would compete with the reader of a bulk transfer.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
 /// While a thread in `accept` drives the loop, this many reads or writes may block without
 /// requesting the lock from it. A connection that carries a single request ends before taking it

@@ -27,6 +27,23 @@ const TLS_SCHEMES: [&str; 5] = ["https", "wss", "grpcs", "tls", "ssl"];
 /// in any letter case, or a compound one like `grpc+tls`. Their port defaults to 443, and that of
 /// other URIs to 80.
 ///
+/// What it verifies depends on its configuration:
+///
+/// | Security | The server must have | `https://` |
+/// |---|---|---|
+/// | `Security::client_per_host` | A certificate for the URI's host, with any scheme | Accepted |
+/// | `Security::client` | A certificate for the one name that you gave | Rejected |
+/// | `Security::new` | A pinned key | Rejected |
+/// | None | Nothing | Rejected |
+///
+/// With `client_per_host`, hyper uses HTTP/2 if ALPN selects `h2`. For tonic, call
+/// `Channel::connect(connector, endpoint)` or `Channel::new`. If one of tonic's TLS features is
+/// enabled, `connect_with_connector` insists on a TLS layer of its own for `https://`.
+///
+/// `Channel::connect` and `Channel::new` ignore tonic's `tls_config` and
+/// `Endpoint::connect_timeout`. Use `connect_with_connector` for tonic's own TLS, and
+/// [`Config::with_connect_timeout`] for the timeout.
+///
 /// ```no_run
 /// # use aqueduct_net as aqueduct;
 /// use aqueduct::tokio::Connector;

@@ -4,7 +4,7 @@
 ///
 /// Waking a thread can take 40 µs in a virtual machine, which dominates a short exchange. Busy
 /// polling avoids that at the cost of CPU time. One wait spins for at most 50 µs, so idle
-/// connections cost nothing. A tokio runtime runs its other tasks between polls.
+/// connections cost nothing. Async calls never busy-poll.
 ///
 /// The environment variable `AQUEDUCT_BUSY_POLL` (`off`, `adaptive` or `always`) overrides this
 /// setting.
@@ -22,6 +22,8 @@ pub enum BusyPoll {
     Off,
     /// Spins for about twice the recent response time, provided that at least a quarter of the
     /// waits end during the spin. Never spins if the machine or a quota allows only one CPU.
+    ///
+    /// Polling also pauses when a busy thread or a CPU quota interrupts it.
     #[default]
     Adaptive,
     /// Spins for up to 50 µs on every wait.

@@ -142,6 +142,12 @@ impl EndpointConfig {
     ///
     /// The send buffer is capped at 512 KiB to limit queuing delay. The default is 8 MiB, and the
     /// range is 2,400 bytes to 1 GiB.
+    ///
+    /// Linux caps the receive buffer at `net.core.rmem_max`, and the library logs one warning if it
+    /// gets less than half. A process with `CAP_NET_ADMIN` exceeds that cap, but only up to an
+    /// eighth of `net.ipv4.udp_mem`, which all UDP sockets of the host share. It thus gets less
+    /// than 8 MiB on a host with under about 1.4 GiB. A socket from `from_socket` or from a restart
+    /// keeps its buffer if that is larger.
     #[must_use]
     pub fn with_socket_buffer(mut self, bytes: usize) -> Self {
         self.socket_buffer = bytes;

@@ -449,6 +449,9 @@ impl Bbr {
 
     /// Returns the RTT without a queue, which is the minimum RTT plus the jitter. On a congested
     /// path, what looks like jitter may be a standing queue, and is left out.
+    ///
+    /// Otherwise the flow would take more than its share beside CUBIC in a short queue. The
+    /// simulator hardly shows this, so check a change on an emulated path.
     fn base_rtt(&self) -> Option<Duration> {
         let min_rtt = self.min_rtt.min_rtt()?;
         let is_bounded = self.long_term.is_bounded();
@@ -483,6 +486,7 @@ impl Bbr {
         }
         // A stall of a host or a link causes one round trip with both loss and a low rate. That rate
         // would last until the next probe, so the first round trip lowers only the bytes in flight.
+        // Test: `one_burst_of_loss_does_not_lower_the_rate_until_the_next_probe`.
         if is_first {
             self.short_term.bw_shortterm = self.short_term.bw_shortterm.max(max_bw);
         }

@@ -36,8 +36,8 @@ impl TcpState {
 
 /// Statistics of one connection, like `TCP_INFO`.
 ///
-/// Byte counts refer to stream data unless stated otherwise. `docs/GUIDE.md` shows how to diagnose
-/// a slow transfer with them.
+/// Byte counts refer to stream data unless stated otherwise. `docs/TROUBLESHOOTING.md` shows how to
+/// diagnose a slow transfer with them.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Info {

@@ -10,6 +10,13 @@
 //!
 //! A client's `connect` returns before the server has read its last flight. So the server signs
 //! only what it has the memory to finish, and evicts no signed handshake within [`GRACE`].
+//!
+//! These handshakes can be evicted for a new one. The eviction of a signed one fails its
+//! connection.
+//!
+//! * One whose client has been silent for 8 s.
+//! * One whose client has neither sent nor acknowledged new bytes for 16 s.
+//! * The oldest of a larger network, but not within 8 s of its signature.
 
 mod place;
 mod pool;

@@ -3,6 +3,9 @@
 //! Only stalled connections are evicted, starting with the one that has been stalled longest. A
 //! stream whose FIN was acknowledged is spared at first, because its sender regards it as
 //! delivered. It is discarded only if memory stays exhausted for [`LAST_RESORT_AFTER`].
+//!
+//! If the connection of such a stream mostly holds a stalled response, that is reset earlier, and
+//! the stream stays readable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

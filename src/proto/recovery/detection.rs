@@ -21,6 +21,10 @@ const PERSISTENT_TIMEOUTS: u32 = 3;
 const STALLED_TIMEOUTS: u32 = 3;
 /// A smoothed RTT this long shows a full queue, even on a satellite link. The backoff then doubles
 /// the wait at most once, so small probes could gain little.
+///
+/// They would also fill a slow link that many connections share.
+///
+/// Test: `probes_for_a_burst_of_loss_do_not_keep_a_slow_link_full`.
 const CROWDED_RTT: Duration = Duration::from_secs(1);
 /// A loss that takes this many PTOs to show, and at least [`OUTAGE_MIN`], is due to an outage. Two
 /// random losses in a row show sooner.

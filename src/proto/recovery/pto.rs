@@ -27,6 +27,8 @@ pub(crate) const STEADY_ACK_DELAY: Nanos = Nanos::of(Duration::from_millis(50));
 /// through. With backoff alone, the sender would wait up to as long again as the burst lasted, and
 /// far longer if the link loses a number of packets rather than a span of time. The small probes
 /// of one timeout and their ACKs are as large as two full datagrams, so they can fill a slow link.
+///
+/// Test: `bursts_longer_than_the_window_cause_no_stall`.
 const STEPS: u8 = 16;
 /// Only this many timeouts in a row are divided. A longer silence is an outage.
 const DIVIDED_MAX: u32 = 6;
@@ -45,6 +47,8 @@ pub(super) fn timeout(rtt: &RttEstimator, delay: Nanos) -> Nanos {
 /// likely just then, and would stall the stream for longer than the pause did. The samples
 /// that follow may be few, so the latest counts too: the wait exceeds it by little more than the
 /// interval at which a silent peer is probed.
+///
+/// A message that is dropped just after a pause can still wait as long again as the pause.
 #[inline]
 fn first_wait(rtt: &RttEstimator, delay: Nanos) -> Nanos {
     let timeout = timeout(rtt, delay);

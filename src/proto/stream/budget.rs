@@ -12,6 +12,10 @@
 //! discards acknowledged data to free memory.
 //!
 //! The leads of receive windows are a guess about the sender, so they are counted when they are offered.
+//!
+//! A *share* is three times the memory that is left below 15/16, divided among the connections that
+//! hold more than 32 KiB and one new connection. From 3/4 on, at most 64 KiB can be written beyond
+//! the peer's window, but credit that was already granted stays valid.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

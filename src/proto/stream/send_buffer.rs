@@ -7,6 +7,11 @@
 //!
 //! A byte is freed once it and all earlier bytes are acknowledged. Between `snd_una` and `snd_nxt`,
 //! two disjoint sets record the acknowledged and the lost bytes. All others there are in flight.
+//!
+//! Data is copied from here into each batch of packets. Scatter-gather sends would avoid that, but
+//! the many slices of an Ethernet-sized batch cost the kernel more than one copy. Holding finished
+//! packets would need a second kind of buffer, because secure mode encrypts in place, and headers
+//! and the MTU can change.
 
 use std::fmt;
 use std::ops::Range;

@@ -51,7 +51,7 @@ pub(crate) fn run(steps: &[Step], log: &mut Log) -> Result<(), String> {
 
 /// Keeps the other sequences from dropping a listener.
 ///
-/// A process keeps only a few dropped listeners open (docs/PROCESS.md). If a thread paused between
+/// A process keeps only a few dropped listeners open (see `Listener`). If a thread paused between
 /// its drop and its bind, those of the others would displace its own, with its half-closed streams.
 fn take_turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());

@@ -58,6 +58,29 @@ fn tests_named_in_documentation_exist() {
     assert_none(tests, "These tests do not exist.");
 }
 
+/// A comment names the tests of a rule in a last paragraph that starts with "Test:" or "Tests:".
+#[test]
+fn tests_named_in_comments_exist() {
+    let sources = files("", ".rs");
+    let mut tests = Vec::new();
+    for source in implementation("src") {
+        let mut is_list = false;
+        for line in source.text.lines() {
+            let comment = line.trim_start().strip_prefix("//").unwrap_or_default();
+            let comment = comment.trim_start_matches(['/', '!', ' ']);
+            is_list &= comment.starts_with('`');
+            is_list |= comment.starts_with("Test: ") || comment.starts_with("Tests: ");
+            if is_list {
+                let names = comment.split('`').skip(1).step_by(2);
+                tests.extend(names.map(|name| format!("fn {name}(")));
+            }
+        }
+    }
+    assert!(tests.len() > 10, "the rules of BBR name their tests");
+    tests.retain(|test| !sources.iter().any(|source| source.text.contains(test)));
+    assert_none(tests, "These tests do not exist.");
+}
+
 #[test]
 fn every_regression_names_a_test_that_exists() {
     let page = files("tests/REGRESSIONS.md", "").remove(0);

@@ -116,7 +116,7 @@ fn summary(paths: &[Path]) -> (f64, f64) {
     (tenth, mean)
 }
 
-/// Single paths still fall short; docs/LIMITS.md gives the cause.
+/// Single paths still fall short; src/proto/congestion/bbr/path_model.rs gives the causes.
 #[test]
 fn drawn_paths_reach_most_of_their_capacity() {
     let (roomy, small): (Vec<_>, Vec<_>) = (0..tier(300, 600))

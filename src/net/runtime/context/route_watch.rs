@@ -2,6 +2,8 @@
 //!
 //! An idle client sends nothing, so without this it would learn of a new network only at its next
 //! idle probe. Other systems rely on that probe.
+//!
+//! A shard uses one descriptor to watch the routes of one network namespace.
 
 use crate::runtime::sys::Token;
 

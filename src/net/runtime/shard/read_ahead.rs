@@ -4,6 +4,9 @@
 //! If the other requests were dropped, their clients would back off and starve, while the lucky ones
 //! kept the buffer full. Reading costs little compared with processing. So a loop that is behind
 //! keeps the socket empty, and serves its clients in the order of their arrival.
+//!
+//! The queued probes of one host are answered one by one. A single ACK for all of them would hide
+//! the wait from the RTT, so the clients would keep probing.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

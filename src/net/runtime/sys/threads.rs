@@ -1,4 +1,16 @@
 //! Starts the library's threads.
+//!
+//! They block all signals except those for faults and profiling.
+//!
+//! | Thread | Purpose |
+//! |---|---|
+//! | `aqueduct-N` | Drives a shard in the background |
+//! | `aqueduct-spare` | Drives the shards of all tokio runtimes that are blocked or parked |
+//! | `aqueduct-exit` | Starts with the first socket, and closes the streams at the exit |
+//! | `aqueduct-offer` | Offers a dropped listener's sockets to other processes, for a restart |
+//! | `aqueduct-relay` | Relays packets after a restart, in the old and in the new process |
+//! | `aqueduct-lookup` | Resolves a host name for an async call outside a tokio runtime |
+//! | `aqueduct-timer` | Waits for an async timeout on systems without timerfd |
 
 use std::io;
 

@@ -11,6 +11,10 @@
 //!
 //! Invariant: while a connection is queued for credit, another one holds a grant with a deadline.
 //! The thread that flushes the grant's holder calls [`SharedCredit::next`].
+//!
+//! Senders take turns because equal shares would be a packet each. The limit starts before the
+//! first drop, because recovering from that costs more than the turns do. For the same reason, the
+//! pool does not grow until the next drop: that costs retransmissions, and does not raise the rate.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;

@@ -37,6 +37,8 @@ const PROBE_DATAGRAMS: u64 = 2;
 /// While a queue that has overflowed is filling again, the flow keeps this percentage of the
 /// long-term bound in flight, or the BDP if that is more. A probe measures the bound while it
 /// displaces the other flows, so it exceeds a fair share.
+///
+/// Test: `flow_leaves_headroom_while_a_short_queue_refills`.
 const SHARED_INFLIGHT: u64 = 50;
 
 impl State {
@@ -158,6 +160,8 @@ impl Bbr {
 
     /// Returns whether a probe has overflowed a queue that is not deep. Jitter releases ACKs in
     /// clumps, and the bursts that follow them would overflow it far below the path's rate.
+    ///
+    /// Test: `clumps_of_acks_do_not_overflow_short_queue`.
     fn has_overflowed_short_queue(&self) -> bool {
         self.long_term.is_bounded()
             && self.path().is_some_and(|path| !path.has_deep_queue())
@@ -166,6 +170,8 @@ impl Bbr {
 
     /// Returns the fewest datagrams in a send quantum. Once the path has lost packets, a bulk
     /// flow sends them one by one, because a pair can overflow the queue of a slow link.
+    ///
+    /// Test: `pacing_does_not_overflow_two_packet_queue`.
     fn quantum_datagrams_min(&self, rs: &Rs) -> u64 {
         let has_lost = self.is_path_lossy() || self.long_term.is_bounded();
         match self.path.is_some() && has_lost && !rs.is_idle {

@@ -10,6 +10,24 @@
 //!
 //! Invariant: the model only measures and advises. It takes BBR's estimates as arguments, and
 //! changes none of them.
+//!
+//! # Known weaknesses
+//!
+//! * Jitter that begins after the first round trips looks like a queue for several seconds. If the
+//!   path also loses data but no ACKs, the flow may use only a third to two thirds of it meanwhile.
+//! * If the RTT rises sharply during Startup, BBR may mistake that for a full pipe, and is slow for
+//!   a few seconds. On a path with jitter, a burst of loss can rarely do the same.
+//! * If a burst of loss ends after a number of packets rather than after a time, probes must use it
+//!   up. With a small window, bursts of 15 packets on average can stall a stream for seconds.
+//! * Random loss of over a tenth of the data, while no ACKs are lost, can look like a policer. In
+//!   turn, a policer looks more like random loss if ACKs are lost for an unrelated reason.
+//! * A full token bucket looks like a fast link. A new connection can lose several times the
+//!   bucket's size when that runs empty.
+//! * Several flows of one host can take each other for competitors, and lift their queue bounds.
+//! * Beside the kernel's BBR, a transfer can take half as long again as with TCP. That happens with
+//!   an RTT of a few milliseconds, and behind a deep queue.
+//! * With bulk data in both directions at 128 kbit/s, delivery can pause two to three times as long
+//!   as with TCP.
 
 mod ack_loss;
 mod capacity;

@@ -141,6 +141,9 @@ impl Bbr {
     ///
     /// Cruise does not slow down if losses have already cut the rate. Slowing down would lower the
     /// delivery rate samples, and those would cut the rate further.
+    ///
+    /// The queue includes the jitter here. Leaving that out gains nothing behind a short queue, and
+    /// takes more from a CUBIC flow there.
     fn keep_queue_short(&mut self, rs: &Rs) {
         let is_cut = self.short_term.bw_shortterm < self.max_bw.max_bw();
         self.cycle.is_draining_queue = !is_cut

@@ -1,5 +1,17 @@
 //! Startup doubles the rate in each round trip until the pipe is full or loss is too high. Drain
 //! then removes the resulting queue (sections 5.3.1 and 5.3.2).
+//!
+//! These alternatives are worse:
+//!
+//! * Ending Startup when the rate nears the capacity and a queue shows. Another flow's queue ends
+//!   it too early, and other paths gain nothing.
+//! * Ending the Startup of an application-limited flow when its RTT keeps rising. A feed then
+//!   delivers much less beside CUBIC in a deep queue. It still builds a long queue on a slow link,
+//!   because its minimum RTT comes to include its smallest window.
+//! * Ending it early only if the smoothed RTT shows the queue too. That avoids a rare early end
+//!   under jitter, but the smoothed RTT lags when ACKs are few, and Startup then overshoots.
+//! * Pacing more gently under heavy loss. A policer's drops then look like random loss, and more
+//!   bytes are wasted later.
 
 use super::path_model::{Capacity, PathModel};
 use super::undo::Interrupted;
@@ -49,6 +61,9 @@ impl Bbr {
 
     /// Returns whether something other than the path limits Startup on a lossy path. Gaps in the
     /// stream hold back the peer's receive window, which then grows more slowly than the rate.
+    ///
+    /// Ending Startup then would leave the rate too low. The simulator hardly shows this, so check
+    /// a change on an emulated path with 10% loss.
     fn is_startup_blocked(&self, rs: &Rs) -> bool {
         self.is_tolerant_startup()
             && self.is_path_lossy()

@@ -3,6 +3,9 @@
 //! In such traffic an ACK waits for nearly the maximum ACK delay, and nearly always goes with the
 //! response. A 1 ms timer would instead wake the event loop a thousand times a second, or send a
 //! separate ACK just before the response. Linux calls this "pingpong" mode.
+//!
+//! A message of several packets still gets an ACK of its own. Letting the response carry that one
+//! would save some CPU time, but make the exchange slower on a host with idle cores.
 
 use serde::{Deserialize, Serialize};
 

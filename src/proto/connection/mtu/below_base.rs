@@ -3,6 +3,8 @@
 //! Such a path is suspected when small packets arrive while larger ones keep getting lost. Data
 //! then uses [`FLOOR`], and probes test the base size as they would any suspected black hole.
 //! Small probes start only at the third probe timeout, so ordinary paths never pay for them.
+//!
+//! A policer that several flows share can pass for such a path, and so shrink the packets of one.
 
 use super::{BASE, FLOOR, LOST_LARGE_MAX, Mtu, Suspicion};
 

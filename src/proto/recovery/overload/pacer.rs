@@ -127,6 +127,8 @@ impl SharedPacer {
     }
 
     /// Records a sign of loss. Without one, overdue bytes may only be held by a link that pauses.
+    ///
+    /// Test: `batches_of_acks_are_not_taken_for_an_overload`.
     pub(crate) fn on_loss(&mut self) {
         self.round.has_loss = true;
     }

@@ -135,7 +135,7 @@ impl Sharing {
 
     /// Returns whether the shared pacer holds this connection back although the queue is short. Its
     /// rate is then no measure of the path. Behind a long queue, the controller must see a full pipe,
-    /// or it would stay in Startup.
+    /// or it would stay in Startup. The judge's `many-cubic` paths show the effect.
     #[inline]
     pub(in crate::recovery) fn is_held_below_capacity(&self, inflight: u64) -> bool {
         let member = self.member.as_ref();

@@ -1,4 +1,7 @@
 //! Opens UDP sockets, and sets the options that all systems support.
+//!
+//! The buffer size and GRO are set at once, and not when bulk data arrives. Otherwise the first
+//! flight could overflow the default buffer of a client that is busy.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};

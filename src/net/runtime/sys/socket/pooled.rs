@@ -1,4 +1,7 @@
 //! Reads several sockets of one address as if they were one socket with all their buffers.
+//!
+//! The further sockets open only once the connections outnumber the datagrams that one buffer
+//! holds, because each receive then needs a `poll`.
 
 use std::io;
 use std::net::UdpSocket;

@@ -11,6 +11,9 @@
 //! As with Linux's TCP, outgoing connections prefer even ports and other sockets odd ones, so that a
 //! server can start on a port such as 50051. That preference applies only among ports that no NAT
 //! remembers. The even and the odd ports each have their own walk.
+//!
+//! A process avoids only the ports that it has used itself. Without Linux's `/proc`, it asks the
+//! system for up to nine ports, and takes the first unused one.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::Read;

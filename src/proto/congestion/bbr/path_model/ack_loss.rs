@@ -5,6 +5,8 @@
 //!
 //! A path may also lose ACKs for one reason and data for another. Clearly more loss of data than of
 //! ACKs shows that, and the ACKs are then ignored for a long time.
+//!
+//! Tests: `lost_acks_show_that_loss_is_random`, `lost_acks_do_not_excuse_congestion_loss`.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +19,8 @@ const GAP_MAX: u64 = 32;
 const GAPS_MIN: f64 = 3.0;
 /// The memory grows with the length of the gaps, up to this factor. At the same rate of loss, longer
 /// gaps are rarer, and a fixed memory would often hold too few of them.
+///
+/// Test: `rare_bursts_remain_evidence_between_them`.
 const MEMORY_FACTOR_MAX: f64 = 4.0;
 /// Lost ACKs are evidence for random loss of data at up to this multiple of their rate.
 const TOLERANCE: f64 = 1.2;

@@ -7,6 +7,8 @@
 //! then shows itself by heavy loss.
 //!
 //! Invariant: the window grows at most [`GROWTH`] times per round trip, whenever the ACKs arrive.
+//!
+//! Test: `megabyte_takes_at_most_four_flights_in_every_mode`.
 
 use std::time::Duration;
 
@@ -17,6 +19,8 @@ use crate::congestion::bbr::Rs;
 use crate::congestion::bbr::arithmetic::{UNBOUNDED, bytes_in, percent, rate_of};
 use crate::time::Time;
 
+/// The most that the window is multiplied in one round trip. A factor of 16 gains little on long
+/// paths, and slows the worst transfers behind a policer or beside other flows.
 const GROWTH: u64 = 8;
 /// A shorter flight says more about the jitter than about the rate. This is half an initial window.
 const FLIGHT_BYTES_MIN: u64 = 8_000;
@@ -163,6 +167,8 @@ impl Capacity {
     }
 
     /// Like [`Capacity::is_overrun`], on less evidence.
+    ///
+    /// Test: `empty_token_bucket_is_not_overrun_twice`.
     pub(in crate::congestion::bbr) fn loses_a_third(&self) -> bool {
         self.lost > percent(self.delivered.max(DELIVERED_MIN), OVERRUN_LOSS)
     }

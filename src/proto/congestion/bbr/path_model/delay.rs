@@ -7,6 +7,8 @@
 //! A queue drains from time to time, and jitter does not. So the lowest recent mean is the RTT
 //! without a queue. A queue also moves the mean by more than consecutive samples differ, and jitter
 //! does not. That shows whether the bottleneck has a buffer, and how full it is.
+//!
+//! Test: `jitter_and_bursts_keep_goodput_on_every_seed`.
 
 use std::time::Duration;
 

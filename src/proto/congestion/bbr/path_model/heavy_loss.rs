@@ -3,6 +3,8 @@
 //! With a window of a few packets, BBR probes every few round trips, and each probe removes the
 //! bounds that loss has set. A few such flows keep losing a third of their packets, and starve a
 //! neighbor that responds to loss. This limit outlasts the probes.
+//!
+//! Test: `small_windows_back_off_from_a_full_queue`.
 
 use serde::{Deserialize, Serialize};
 

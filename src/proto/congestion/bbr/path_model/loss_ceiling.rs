@@ -2,6 +2,8 @@
 //!
 //! A policer's bucket lets bursts through at the rate of the line, and BBR keeps the highest rate
 //! that it has seen. No queue and no RTT then tell it that it sends too much.
+//!
+//! Test: `flows_behind_a_policer_send_little_more_than_it_passes`.
 
 use serde::{Deserialize, Serialize};
 

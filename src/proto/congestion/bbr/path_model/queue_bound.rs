@@ -15,6 +15,11 @@
 //! A queue that remains although the flow has drained its own part belongs to other flows. The
 //! bound is then lifted, because it would only give them the link. Copa detects competitors by the
 //! same sign (Arun and Balakrishnan, NSDI 2018).
+//!
+//! Startup has no such bound, and neither has a flow that the application limits.
+//!
+//! Tests: `radio_links_have_less_delay_at_the_same_goodput`,
+//! `bound_is_lifted_while_cubic_holds_the_queue`.
 
 use std::time::Duration;
 
@@ -106,6 +111,10 @@ impl QueueBound {
     /// Returns whether the capacity has recently fallen, and the queue is nearly empty now. The
     /// capacity has then probably risen again. On a constant link, a faster pace would only
     /// overflow the queue.
+    ///
+    /// Without the faster pace, a radio link would stay partly idle until the next probe.
+    ///
+    /// Test: `drain_on_a_constant_link_causes_no_second_overflow`.
     pub(super) fn expects_more_capacity(&self) -> bool {
         self.has_rate_fallen && self.has_room()
     }
@@ -123,6 +132,8 @@ impl QueueBound {
 
     /// Handles an ACK. Returns the new minimum RTT if the route has proved to be longer, because
     /// draining has not moved the RTT at all.
+    ///
+    /// Test: `longer_route_is_not_taken_for_a_queue`.
     pub(super) fn on_ack(&mut self, rs: &Rs, model: Model) -> Option<Duration> {
         let rtt = rs.rtt?;
         let gap = rs.now - self.sampled_at.replace(rs.now).unwrap_or(rs.now);

@@ -12,6 +12,12 @@
 //!
 //! The estimate is also limited by the loss in slow rounds, in which the flow sent less than the
 //! path usually delivers.
+//!
+//! Long bursts of loss are no evidence, because a shared policer causes them too. The first two
+//! kinds of evidence matter where no ACKs are lost, as on the judge's `one-way-loss` paths.
+//!
+//! Tests: `jitter_does_not_hide_that_data_is_lost_at_an_empty_queue`,
+//! `queue_overflow_and_policer_drops_count_as_congestion`.
 
 use std::time::Duration;
 
@@ -37,6 +43,11 @@ const STARTUP_MEMORY_PACKETS: f64 = 64.0;
 /// A round trip of Startup is ignored if it clearly lost more than this.
 const STARTUP_LOSS_MAX: f64 = 0.2;
 /// Flows that share a congested link do not reach a window of this many packets.
+///
+/// If the lowest recent RTT counted as an empty queue in smaller windows too, CoDel's drops would
+/// look random, and its other flows would lose part of their share.
+///
+/// Test: `drops_of_codel_are_not_taken_for_random_loss`.
 const LARGE_WINDOW: f64 = 48.0;
 /// The upper limit on the estimated rate of random loss.
 const RANDOM_MAX: f64 = 0.3;
@@ -160,6 +171,7 @@ impl RandomLoss {
         }
         // A probe's overflow has already lowered the long-term bound. If it stayed in this history,
         // the random losses that follow would count as congestion, and lower the rate as well.
+        // Test: `overflow_of_a_probe_does_not_slow_its_whole_cycle`.
         if end.is_startup || self.probed_rounds == 0 {
             self.recent = self.recent.blend(KEPT, round);
             self.recent_time = self.recent_time * KEPT + time;
@@ -305,6 +317,8 @@ impl RandomLoss {
 
     /// Returns the extra window in bytes that outlasts a burst of lost packets or lost ACKs. A
     /// burst that takes the whole window would leave the flow to its probe timer.
+    ///
+    /// Test: `bursts_longer_than_the_window_cause_no_stall`.
     pub(super) fn burst_allowance(&self, mtu: u64) -> u64 {
         if !self.is_lossy() {
             return 0;

@@ -10,6 +10,12 @@
 //! A clock that is far too slow, or has stopped, would keep the sum at that upper limit and so hide
 //! every queue. But it soon claims that the way back takes longer than the whole round trip. While
 //! it does, all delay counts as that of the data.
+//!
+//! All delay also counts if the peer sends no timestamps. Timestamps that are forged to follow the
+//! queue are not detected. A clock that is slow by up to 0.1% passes for a delay of the ACKs. While
+//! a queue never empties, that can hide up to 60 ms more of it each minute.
+//!
+//! Test: `download_does_not_yield_to_the_queue_of_an_upload`.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Sends on Linux, using the cheapest system call that supports each message.
+//!
+//! Packets of different connections are not combined with `sendmmsg`. That saves only the entry
+//! into the kernel, which gives no measurable gain.
 
 use std::io::IoSlice;
 use std::net::{IpAddr, SocketAddr};
