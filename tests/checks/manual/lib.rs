@@ -1,4 +1,4 @@
-//! Compiles the Rust blocks of the pages that need `mio`, `secure`, `raft`, `kv` or `chain`.
+//! Compiles the Rust blocks of the pages that need `secure`, `raft`, `kv` or `chain`.
 //! `src/lib.rs` includes the other pages.
 //!
 //! Mark these blocks `no_run,standalone_crate`. rustdoc then only type-checks them, and neither
@@ -11,10 +11,6 @@ struct Chain;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/KV.md")]
 struct Kv;
-
-#[cfg(all(doctest, target_os = "linux"))]
-#[doc = include_str!("../../../docs/MIO.md")]
-struct Mio;
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/RAFT.md")]
