@@ -109,12 +109,11 @@
 //! # Protocol internals
 //!
 //! The sans-I/O core is public for custom drivers, controllers and fuzzers: [`connection`],
-//! [`endpoint`], [`wire`], [`congestion`], [`crypto`], [`limits`] and [`time`]. Most applications
-//! do not need these modules.
+//! [`endpoint`], [`drive`], [`wire`], [`congestion`], [`crypto`], [`limits`] and [`time`]. Most
+//! applications do not need these modules.
 //!
-//! Their documented calls carry plaintext and secure streams over one UDP socket. A custom driver gets
-//! no failover to other sockets, no TCP fallback, and no state shared between connections to one
-//! peer. Those need calls that are not offered to other crates.
+//! A custom driver uses [`drive`], as aqueduct's own do. `docs/UPGRADING.md` says which items later
+//! releases keep.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -183,6 +182,6 @@ struct Deploying;
 #[doc = include_str!("../docs/RPC.md")]
 struct Rpc;
 
-#[cfg(all(doctest, feature = "runtime", feature = "trace"))]
-#[doc = include_str!("../docs/TRACES.md")]
-struct Traces;
+#[cfg(all(doctest, feature = "runtime"))]
+#[doc = include_str!("../docs/TROUBLESHOOTING.md")]
+struct Troubleshooting;
