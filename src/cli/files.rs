@@ -43,16 +43,48 @@ pub(crate) struct SendOptions {
     #[arg(required = true, value_name = "PATH")]
     arguments: Vec<PathBuf>,
     /// Continue partial files, and accept identical files that the receiver already has
+    ///
+    /// Each file that differs is named. Checking a file costs about 120 bytes, or less for small
+    /// files in an unchanged directory. The receiver reveals the digest of a file that has the
+    /// offered name and size. On Linux, it compares a partial file as it is on the disk, not in the
+    /// page cache.
     #[arg(long)]
     resume: bool,
     /// Keep modes, modification times, symbolic links, hard links and holes
+    ///
+    /// Symbolic links are kept whatever they point to. Without this flag, those inside a directory
+    /// are skipped with exit code 3.
     #[arg(short, long)]
     archive: bool,
     /// Leave out entries that match, such as '*.tmp', 'target/' or 'photos/raw/**'; repeatable
+    ///
+    /// An entry matches if its path at the receiver ends with the pattern. A leading `/` matches
+    /// the whole path, as in `/photos/raw`, and a trailing `/` only directories. That path begins
+    /// with the source's name, so `*/*.log` also matches `app.log` in the source `shop/`.
+    ///
+    /// Among ASCII names, a pattern leaves out all that it does in rsync, or is refused. It has
+    /// `*`, `?`, `[a-z]`, `[!a]` or `[^a]`, and `**` as a whole component. Named classes like
+    /// `[[:digit:]]`, backward ranges, a backslash beside a wildcard, and filter rules like
+    /// `+ NAME` are refused. Write `[*]` for a literal `*`. Unlike in rsync, `?` and a class stand
+    /// for a character instead of a byte, and `a/**/b` also matches `a/b`.
+    ///
+    /// A pattern that spells out the path of a source also matches the local path, as in
+    /// `--exclude /srv/site/cache /srv/site`. No other pattern sees the directories above a source,
+    /// so `srv` and `/srv/*` do not empty `/srv/site`. A source that a pattern matches is left out
+    /// with a warning, which does not change the exit code.
+    ///
+    /// A pattern never matches the sources `.` or `..` by the directory's name. In `shop/`, the
+    /// patterns `shop` and `/shop/*` with the source `.` apply only to a `shop` inside it. As in
+    /// rsync, `/.env` leaves out the `.env` of the source `.` or `shop/`. Its path at the receiver,
+    /// `/shop/.env`, works with these sources and with `shop`.
     #[arg(long, value_name = "GLOB", value_parser = Glob::parse)]
     exclude: Vec<Glob>,
     /// Send a prefix of matching files that grow meanwhile, such as '*.log'; it matches
     /// as --exclude does; repeatable
+    ///
+    /// Such a file is sent with as many bytes as it had when it was opened, and causes a warning.
+    /// Use this for logs, but not for archives or databases, whose prefix may be unreadable. A
+    /// directory stands for all files below it. A later, longer copy needs `receive --force`.
     #[arg(long, value_name = "GLOB", value_parser = Glob::parse)]
     growing: Vec<Glob>,
     /// The file name for standard input [default: stdin]
@@ -80,12 +112,22 @@ pub(crate) struct ReceiveOptions {
     #[arg(long, value_name = "DIR", required_unless_present = "stdout")]
     into: Option<PathBuf>,
     /// Write one file or stream to standard output, and exit
+    ///
+    /// The digest is verified only at the end, so check the exit code. Such a transfer cannot be
+    /// resumed.
     #[arg(long, conflicts_with_all = ["into", "force", "verbose"])]
     stdout: bool,
     /// Overwrite files that exist
+    ///
+    /// Only this flag replaces a file or widens its mode. A directory never replaces an entry, and
+    /// is never replaced.
     #[arg(long)]
     force: bool,
     /// Exit after the first sender, with the exit code of its transfer
+    ///
+    /// A killed sender can start again with the same key, or without keys from the same IP address.
+    /// The exit code is then that of the new transfer. Ctrl-C in the sender closes the connection,
+    /// which can end the receiver before the restart.
     #[arg(long)]
     once: bool,
     /// Print the digest and path of each file

@@ -23,6 +23,9 @@ const REUSE_FACTOR: u32 = 9;
 #[derive(clap::Args)]
 pub(crate) struct Metrics {
     /// Serve Prometheus /metrics on this TCP address, such as 127.0.0.1:9100
+    ///
+    /// It serves 64 connections, and a new one replaces the oldest once that is 100 ms old.
+    /// Frequent scrapes get the same text, so that they take at most a tenth of a core.
     #[arg(long, value_name = "TCP_ADDR")]
     http: Option<String>,
 }

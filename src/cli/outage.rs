@@ -10,6 +10,10 @@ use crate::units::parse_duration;
 pub(crate) struct Outage {
     /// How long a connection survives while its peer is asleep or unreachable, such as 90s, 10m or
     /// 24h. Give it to both sides. The connection fails up to twice as late, but at most 40s later
+    ///
+    /// The time can be from 1s to 720h. A server cannot tell a killed client from a sleeping one
+    /// whose NAT rejects packets, so it keeps the connection for the whole time, unless another
+    /// client needs its place.
     #[arg(long = "outage", value_name = "TIME", default_value = "1h", value_parser = parse)]
     outage_time: Duration,
 }

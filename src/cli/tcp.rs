@@ -5,6 +5,10 @@ use aqueduct::{Config, TcpMode};
 #[derive(clap::Args, Clone, Copy)]
 pub(crate) struct ServerTcp {
     /// Also listen on the TCP port with the same number, for clients whose network blocks UDP
+    ///
+    /// Over TCP, a client can take 30 s longer to notice a killed server, because a firewall sends
+    /// the same resets. If UDP is blocked and every new TCP connection is reset, a connection
+    /// therefore fails after 30 s, whatever --outage says.
     #[arg(long)]
     tcp: bool,
 }

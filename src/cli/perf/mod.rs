@@ -29,6 +29,10 @@ use crate::units::{parse_duration, parse_size};
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
     /// Answer measurements on a UDP port, and on the TCP port of the same number
+    ///
+    /// The TCP traffic is unencrypted zeros, and is served only to a client that is also connected
+    /// with its key. The server accepts 64 connections per transport, and a new TCP connection
+    /// replaces one that has sent no request.
     #[command(after_help = "Example:
   aqueduct perf serve 0.0.0.0:5000 --key server.key --allow client.key.pub")]
     Serve {
@@ -41,6 +45,35 @@ pub(crate) enum Command {
         keys: ServerKeys,
     },
     /// Measure the path to a perf server
+    ///
+    /// The command loads each direction in turn, and times round trips on a second connection. The
+    /// comparison uses the same port number over TCP, with the kernel's default congestion control.
+    /// The diagnosis, which is `limit` in the JSON, is the first of these that applies:
+    ///
+    /// `udp_blocked`: The port accepts TCP, but UDP gets no response. The exit code is 7.
+    ///
+    /// `outage`: No packet arrived for 0.75 s, four round trips and the time of four packets.
+    ///
+    /// `socket_buffers`: The receiver's kernel caused at least half of the losses. The message
+    /// names the sysctl.
+    ///
+    /// `receive_window`: The window blocked the sender for over a fifth of the time, and was below
+    /// three times the bandwidth-delay product.
+    ///
+    /// `application`: A larger window filled because the receiver fell behind, or the sender had no
+    /// data for over half of the time.
+    ///
+    /// `mtu`: The path carries UDP payloads of less than 1,200 bytes.
+    ///
+    /// `loss`: At least 3% of the packets were lost.
+    ///
+    /// `link`: None of these.
+    ///
+    /// Two more values replace a doubtful diagnosis. A full window, `loss` and `link` become
+    /// `unknown` if the test had under 100 packets or 20 round trips, or if its rate varied by 30%.
+    /// Otherwise, `loss` and `link` become `udp_throttled` if TCP is twice as fast as a steady flow
+    /// below 200 Mbit/s, or else `unknown` if TCP is 1.3 times as fast. `loss` also becomes
+    /// `unknown` if too few packets show that the loss exceeds 3%.
     #[command(after_help = "Examples:
   aqueduct perf connect example.org:5000 --key client.key --peer server.key.pub
   aqueduct perf connect example.org:5000 --direction down --time 30s --json --svg path.svg --insecure")]
@@ -57,6 +90,9 @@ pub(crate) struct Options {
     direction: Option<protocol::Direction>,
     /// The duration of each measurement, such as 30 or 2m. Its first quarter is a warm-up and is
     /// not counted
+    ///
+    /// If the flow stalls in the warm-up, the goodput counts from that stall, because the data that
+    /// a loss has held back would otherwise raise it above the link's rate.
     #[arg(long, default_value = "8s", value_parser = time)]
     time: Duration,
     /// Let the sending application write at most this many Mbit/s, or bit/s with K, M or G
@@ -66,6 +102,9 @@ pub(crate) struct Options {
     #[arg(long)]
     no_tcp: bool,
     /// Print the results as one JSON object
+    ///
+    /// It has `version` (1), `tests`, `diagnoses` and `udp`. After a failure it has the finished
+    /// measurements, and the message in `error`.
     #[arg(long)]
     json: bool,
     /// Plot goodput and latency over time

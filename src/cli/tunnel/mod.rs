@@ -35,12 +35,30 @@ use crate::tcp::{ClientTcp, ServerTcp};
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
     /// Accept tunnel clients, and connect them to TCP servers or let them serve TCP ports
+    ///
+    /// When a server ends, its open connections are reset. On Linux, a new server can take over the
+    /// port while the old one drains. The TCP connections have keep-alive with the system's times,
+    /// so a vanished host frees its place.
+    ///
+    /// A blocked stderr stalls no connection. Up to 8,192 lines wait for it, and a warning counts
+    /// those that were dropped.
     #[command(after_help = "Examples:
   aqueduct tunnel serve 0.0.0.0:4000 --to 127.0.0.1:22 --key server.key --allow client.key.pub
   aqueduct tunnel serve 0.0.0.0:4000 --to ssh=127.0.0.1:22 --to db=127.0.0.1:5432 --key server.key --allow client.key.pub
   aqueduct tunnel serve 0.0.0.0:4000 --listen web=0.0.0.0:8080 --owner web=client.key.pub --key server.key --allow client.key.pub")]
     Serve(ServeOptions),
     /// Carry TCP connections to a tunnel server, or from one of its ports
+    ///
+    /// A listening client checks its keys and names at startup. It warns of a failure, and keeps
+    /// running. A connect that times out while others succeed is tried up to 6 times.
+    ///
+    /// When a connection takes over 2 s to open, the client opens at most 64 at once, plus as many
+    /// as it has opened in the last 2 s. Further ones wait, and the newest go first, so that an
+    /// overloaded link keeps serving. A server treats the connections to its --listen ports in the
+    /// same way.
+    ///
+    /// On Linux, the tunnel keeps the TCP buffers of a loopback connection small. At 1 Mbit/s they
+    /// hold under 5 s of data, or more if the program uses BBR on a busy host.
     #[command(after_help = "Examples:
   aqueduct tunnel connect example.org:4000 --listen 127.0.0.1:2222 --key client.key --peer server.key.pub
   aqueduct tunnel connect example.org:4000 --listen ssh=127.0.0.1:2222 --listen db=127.0.0.1:5432 --key client.key --peer server.key.pub
@@ -59,9 +77,22 @@ pub(crate) struct ServeOptions {
     #[arg(long, value_name = "[NAME=]TCP_ADDR", value_parser = named::target::<false>, group = "services")]
     to: Vec<Named<String>>,
     /// A TCP address to listen on, for a client's --to of the same name; repeatable
+    ///
+    /// A name has up to 64 letters, digits, dots, hyphens and underscores. The server resets a
+    /// port's connections while no client serves it. The newest client takes a port over, and the
+    /// other retries after at least 30 s. Each connection takes one more round trip to open than a
+    /// forward one.
+    ///
+    /// Anyone can connect to these ports, so their connections must leave room for the tunnel's
+    /// clients. The server sets aside one connection for the client that serves each port. The
+    /// ports may take half of the rest, and never the last sixteenth of --max-connections. Beyond
+    /// that, a new connection replaces another to these ports whose tunnel client has gone silent,
+    /// or is refused. It never evicts a forward connection.
     #[arg(long, value_name = "NAME=TCP_ADDR", value_parser = named::listener::<true>, group = "services")]
     listen: Vec<Named<ListenAddress>>,
     /// The public keys that may serve a --listen, as NAME=FILE,... They must be in --allow too
+    ///
+    /// Removing a key from --allow frees its port, and resets its connections.
     #[arg(long, value_name = "NAME=FILE", value_parser = named::files, requires = "key")]
     owner: Vec<Named<Vec<PathBuf>>>,
     #[command(flatten)]
@@ -84,6 +115,9 @@ pub(crate) struct ConnectOptions {
     #[arg(long, value_name = "[NAME=]TCP_ADDR", value_parser = named::listener::<false>, group = "local")]
     listen: Vec<Named<ListenAddress>>,
     /// The HOST:PORT of a TCP server, for the server's --listen of the same name; repeatable
+    ///
+    /// The client returns within about 20 s of a quick restart of the server. During a long
+    /// failure, it backs off to one attempt in 5 minutes.
     #[arg(long, value_name = "NAME=TCP_ADDR", value_parser = named::target::<true>, group = "local")]
     to: Vec<Named<String>>,
     /// Carry standard input and output instead, as for ssh's ProxyCommand

@@ -32,9 +32,25 @@ pub(crate) struct Options {
     #[arg(long)]
     no_fec: bool,
     /// Reset further connections while this many are open. A server first resets a silent one
+    ///
+    /// That is the connection whose tunnel client has not responded for longest, if that is 20 s or
+    /// more, or less with an --outage below a minute.
+    ///
+    /// Both ends raise their descriptor limit to the hard limit, and keep 48 descriptors for
+    /// listeners, event loops, lookups and key files. Each connection takes one of the others at
+    /// each end. A server accepts no more connections than it has descriptors for, and with --tcp
+    /// three for every eight.
+    ///
+    /// A client allows three more descriptors for a connection with its own UDP socket, because a
+    /// failover can take that many. It takes them from those beyond this limit, but gives at least
+    /// one connection per 32 descriptors its own socket. Further connections share one socket, and
+    /// so cannot fail over to another.
     #[arg(long, value_name = "COUNT", default_value_t = 4_096, value_parser = clap::value_parser!(u32).range(1..))]
     max_connections: u32,
     /// After SIGTERM or Ctrl-C, how long open connections may continue
+    ///
+    /// New connections are refused meanwhile, and a second signal ends the wait. The port of a
+    /// server's --tcp closes at once, so a health check fails.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     drain: Duration,
     #[command(flatten)]
