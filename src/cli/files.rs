@@ -126,8 +126,8 @@ pub(crate) struct ReceiveOptions {
     /// Exit after the first sender, with the exit code of its transfer
     ///
     /// A killed sender can start again with the same key, or without keys from the same IP address.
-    /// The exit code is then that of the new transfer. Ctrl-C in the sender closes the connection,
-    /// which can end the receiver before the restart.
+    /// One sender at a time can wait for that, and the exit code is then that of the new transfer.
+    /// Ctrl-C in the sender closes the connection, which can end the receiver before the restart.
     #[arg(long)]
     once: bool,
     /// Print the digest and path of each file

@@ -44,10 +44,11 @@
 //!     let mut metrics = raft.server_metrics();
 //!     let vote = metrics.borrow().vote;
 //!     let deposed = metrics.wait_for(|it| it.state != ServerState::Leader || it.vote != vote);
+//!     let waiting = tokio::time::timeout(Duration::from_secs(10), deposed);
 //!     tokio::select! {
 //!         biased;
 //!         written = raft.client_write(command) => Ok(written?.data),
-//!         _ = tokio::time::timeout(Duration::from_secs(10), deposed) => Err("unknown outcome".into()),
+//!         _ = waiting => Err("unknown outcome".into()),
 //!     }
 //! }
 //! ```
@@ -72,7 +73,7 @@
 //!
 //! | Data of a build that differs in the feature | Result |
 //! |---|---|
-//! | A [`RedbLog`], or the directory of a [`RaftNode`] or a store | It is refused, and left as it is |
+//! | A [`RedbLog`], or the directory of a [`RaftNode`] or a store | It is refused, and kept |
 //! | The backup of a [`RaftNode`] or a store | It can be restored, which converts the data |
 //! | The directory of a chain's replica | It opens, but the chain's control plane is a store |
 

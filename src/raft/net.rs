@@ -351,8 +351,8 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 /// |---|---|---|
 /// | Resolution or the handshake fails | `Unreachable` | Back off |
 /// | The connection breaks during a call | `Network`, then `Unreachable` | Reconnect at once |
-/// | No response, but the peer is alive | `Timeout` | Reconnect after three waits of 10 s in a row |
-/// | No response and no other traffic | `Unreachable` | Reconnect (control: after an election timeout) |
+/// | No response, but the peer is alive | `Timeout` | Reconnect after three waits of 10 s |
+/// | Total silence | `Unreachable` | Reconnect; for heartbeats, after an election timeout |
 /// | Slow entries, but a heartbeat is answered | `PartialSuccess` | A retry joins the transfer |
 /// | Slow entries, and only pings are answered | `Timeout` | Keep sending |
 /// | Heartbeats pass, but no entry data does | `Unreachable` | Reconnect the log connection |

@@ -120,7 +120,7 @@ impl RpcServer {
     /// | A retry finds | Result |
     /// |---|---|
     /// | No earlier attempt, or one that the handler refused | The call is executed |
-    /// | The handler still running | The pool retries until the result is there or the deadline passes |
+    /// | The handler still running | The pool retries until the result or the deadline |
     /// | A stored response or error | The caller gets it |
     /// | An evicted or streamed response | `SESSION_EXPIRED` |
     /// | A restarted or different server | `SESSION_EXPIRED` |
