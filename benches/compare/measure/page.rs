@@ -5,6 +5,7 @@ use std::fs;
 use crate::Outcome;
 
 pub(crate) const BENCHMARKS: &str = "docs/BENCHMARKS.md";
+pub(crate) const METHODS: &str = "benches/README.md";
 pub(crate) const README: &str = "README.md";
 
 const END: &str = "<!-- end -->";

@@ -39,7 +39,6 @@ pub(crate) const BUILDS: &[(&str, &str)] = &[
     ("instructions", BENCH),
     ("kv_versus_etcd", COMPARISON),
     ("linkem", LINKEM),
-    ("overload", BENCH),
     ("path", COMPARISON),
     ("peers", COMPARISON),
     ("sim_trace", "build --release --example"),

@@ -26,6 +26,8 @@ pub(crate) struct Table {
 pub(crate) enum Part {
     /// The Markdown of its region in docs/BENCHMARKS.md.
     Table(String),
+    /// The Markdown of its region in benches/README.md, for a table that only contributors need.
+    Internal(String),
     /// A row of the README: its label, and the figures of aqueduct, TCP, quinn and kcptun.
     Headline(Vec<String>),
     /// The caption of the README's plot.
@@ -45,13 +47,13 @@ impl Table {
     pub(crate) fn publish(&self, directory: &Path) -> Outcome<()> {
         let results = Results::load(directory)?;
         let mut benchmarks = Page::read(page::BENCHMARKS)?;
+        let mut methods = Page::read(page::METHODS)?;
         let (mut readme, mut plots) = (Page::read(page::README)?, Vec::new());
+        let signed = |table| Outcome::Ok(format!("{table}\n{}", results.text(MACHINE)?));
         for part in (self.render)(&results)? {
             match part {
-                Part::Table(table) => {
-                    let machine = results.text(MACHINE)?;
-                    benchmarks.set_region(self.name, &format!("{table}\n{machine}"))?;
-                }
+                Part::Table(table) => benchmarks.set_region(self.name, &signed(table)?)?,
+                Part::Internal(table) => methods.set_region(self.name, &signed(table)?)?,
                 Part::Headline(row) => readme.set_row(&row)?,
                 Part::Caption(text) => readme.set_region("caption", &text)?,
                 Part::Plot { name, svg } => plots.push((name, svg)),
@@ -61,6 +63,7 @@ impl Table {
             fs::write(format!("docs/pictures/{name}.svg"), svg)?;
         }
         benchmarks.write()?;
+        methods.write()?;
         readme.write()?;
         println!("wrote the table `{}`", self.name);
         Ok(())

@@ -2,10 +2,10 @@
 
 mod command;
 mod congestion;
+mod fleet;
 mod instructions;
 mod local;
 mod lossy;
-mod overload;
 mod recorded;
 mod replication;
 mod traces;
@@ -25,8 +25,7 @@ pub(crate) const ALL: &[Table] = &[
     recorded::TABLE,
     local::PLAINTEXT,
     local::ENCRYPTED,
-    overload::OVERLOAD,
-    overload::FLEET,
+    fleet::TABLE,
     instructions::TABLE,
     command::COMMAND,
     command::SSH,
@@ -54,7 +53,10 @@ mod tests {
 
     #[test]
     fn every_table_has_a_region_and_known_programs() {
-        let page = include_str!("../../../docs/BENCHMARKS.md");
+        let page = concat!(
+            include_str!("../../../docs/BENCHMARKS.md"),
+            include_str!("../../README.md")
+        );
         for table in ALL {
             let region = format!("<!-- {} -->", table.name);
             assert!(

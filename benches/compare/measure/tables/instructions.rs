@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use aqueduct_benchkit::records::Records;
-use aqueduct_benchkit::statistics::row;
+use aqueduct_benchkit::statistics::{row, table};
 
 use crate::Outcome;
 use crate::results::{ROUNDS, Results};
@@ -87,5 +87,5 @@ fn instructions(results: &Results) -> Outcome<Vec<Part>> {
         rows.push(row(label, [plaintext?, secure?, tcp?]));
     }
     let head = ["Instructions", "Plaintext", "Secure", "TCP"];
-    Ok(vec![Part::table(&head, &rows)])
+    Ok(vec![Part::Internal(table(&head, &rows))])
 }

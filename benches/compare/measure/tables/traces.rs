@@ -1,4 +1,4 @@
-//! The plots of docs/TRACES.md, from the simulator.
+//! The plots of docs/internals/DESIGN.md, from the simulator.
 
 use crate::Outcome;
 use crate::results::Results;
@@ -7,7 +7,7 @@ use crate::table::{Part, Table};
 
 pub(super) const TABLE: Table = Table {
     name: "traces",
-    help: "The plots of docs/TRACES.md",
+    help: "The plots of docs/internals/DESIGN.md",
     programs: &["aqueduct", "sim_trace"],
     measure: draw,
     render: traces,

@@ -14,7 +14,8 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::connection::Connection;
 use super::spawn::SpawnDriver;
 
-/// The size of a read from the stream.
+/// The size of a read from the stream. Larger reads would save CPU time on large bodies, but a flood
+/// of small frames would hold the runtime's thread for longer.
 const READ_BYTES: usize = 64 << 10;
 /// The target size of a write, which is two full GSO batches. An urgent frame waits behind at most
 /// one such write and the data in the stream's send buffer.

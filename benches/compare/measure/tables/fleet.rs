@@ -1,4 +1,4 @@
-//! Servers that have only a share of a CPU.
+//! A server that has only a share of a CPU.
 
 use aqueduct_benchkit::statistics::row;
 
@@ -10,29 +10,7 @@ const SLOWEST: &str = "Slowest request, ms";
 const RATE: &str = "Requests/s";
 const FAILED: &str = "Failed clients";
 
-pub(super) const OVERLOAD: Table = Table {
-    name: "overload",
-    help: "An overloaded server",
-    programs: &["overload"],
-    measure: |run| run.record(&mut run.benchmark("overload", ROUNDS)?),
-    render: overload,
-};
-
-fn overload(results: &Results) -> Outcome<Vec<Part>> {
-    let head @ [_, servers @ ..] = ["", "Usual buffer", "4 MiB", "TCP"];
-    let mut rows = Vec::new();
-    for (connections, percent) in [(250, 10), (500, 10), (2_000, 10), (2_000, 100)] {
-        let case = format!("{connections} connections, {percent}% of a CPU");
-        let label = format!("{case}; slowest request, ms");
-        for (label, metric) in [(&*label, SLOWEST), ("Its requests/s", RATE)] {
-            let [usual, large, tcp] = servers.map(|it| results.figure(&case, it, metric));
-            rows.push(row(label, [usual?, large?, tcp?]));
-        }
-    }
-    Ok(vec![Part::table(&head, &rows)])
-}
-
-pub(super) const FLEET: Table = Table {
+pub(super) const TABLE: Table = Table {
     name: "fleet",
     help: "An overloaded server whose clients share nothing",
     programs: &["fleet", "ip"],
