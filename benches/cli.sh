@@ -37,9 +37,11 @@ cpu_seconds() {
     "$@" >&2
     jq -n "($("${busy[@]}") - $before) / $(getconf CLK_TCK)"
 }
-# Both ends share a loopback device with an MTU of 1500, because the link emulator's time would count.
+# Both ends share a loopback route with an MTU of 1500, because the link emulator's time would count.
 compare_cpu() {
-    ip link set lo up mtu 1500 && ip address add "$server" dev lo
+    ip link set lo up
+    ip address add "$server" dev lo
+    ip route replace table local local "$server" dev lo mtu 1500
     local ssh='ssh -F ssh_config -c aes128-gcm@openssh.com'
     servers >&2 &
     await_port 22

@@ -17,7 +17,8 @@ use tokio::time::{Instant, sleep};
 
 /// The program's send buffer is proportional to this. It exceeds half of the first window, so that
 /// segments grow once the window does. Only a new segment size makes Linux recompute the window's
-/// limit. Where that stays, a connection is limited to a few Gbit/s.
+/// limit. Where that stays, a connection is limited to about 1 Gbit/s. `TCP_WINDOW_CLAMP` would set the
+/// limit, but the socket libraries have no safe function for it.
 #[cfg(target_os = "linux")]
 const MSS: u32 = 2_600;
 /// The `SO_RCVBUF` of a new connection. The program's send buffer grows to 10 to 60 times this.
