@@ -86,8 +86,8 @@ over "$path" monitored scraped
 "$aqueduct" dissector >aqueduct.lua
 receiver() { "$aqueduct" receive "$server:9000" --into "$1" ${2:---insecure} & wait; }
 captured() {
-    dumpcap -q -i any -f 'udp port 9000' -B 64 -w "$1.pcapng" 2>dumpcap.log &
-    until grep -q File: dumpcap.log; do sleep 0.1; done
+    dumpcap -q -i any -f 'udp port 9000' -B 64 -w "$1.pcapng" 2>"$1.log" &
+    until grep -qs File: "$1.log"; do sleep 0.1; done
     "$aqueduct" send www/tree "$server:9000" ${3:---insecure}
     sleep 1
     kill $! && wait $!
