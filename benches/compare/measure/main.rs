@@ -1,4 +1,4 @@
-//! Measures every figure of the README and of docs/BENCHMARKS.md, and writes it there.
+//! Measures every figure of the README, docs/BENCHMARKS.md and benches/README.md, and writes it there.
 //!
 //! For each table, it builds and runs the benchmark, and stores its records in
 //! `target/measure/COMMIT/TABLE`. An interrupted run of the same commit resumes from there. It then

@@ -44,7 +44,8 @@ pub struct NodeConfig {
     /// The default is 0, which follows the size of the state. A snapshot is then taken once there are
     /// 10,000 new entries, and they are larger than the last snapshot. A write thus costs the same with
     /// any state, and a restart replays about as many bytes as it loads. A fixed number shortens the
-    /// replay, which helps if commands are slow to apply.
+    /// replay, which helps if commands are slow to apply. It also frees the disk sooner after the state
+    /// has shrunk, because the node knows the state's size only from its last snapshot.
     pub snapshot_after: u64,
     /// A snapshot is also taken after this many bytes of entries, or after as many as the last
     /// snapshot has if that is more. The default is 16 MiB.
