@@ -15,12 +15,15 @@ use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep};
 
-/// The program's send buffer is proportional to this. It exceeds half of the first window, so that
-/// segments grow once the window does. Only a new segment size makes Linux recompute the window's
-/// limit. Where that stays, a connection is limited to about 1 Gbit/s. `TCP_WINDOW_CLAMP` would set the
-/// limit, but the socket libraries have no safe function for it.
+/// The program's send buffer is proportional to this.
+///
+/// Linux recomputes the window's limit only when the segment size changes. The segments must
+/// therefore grow after the receive buffer does, and not before, or the connection stays at about
+/// 1 Gbit/s. They begin at half of this size, and grow once the window holds three of them. From
+/// 3,150 to 3,600 bytes, three fit the first limit, but not the first buffer while it holds data.
+/// `TCP_WINDOW_CLAMP` would set the limit directly, but the socket libraries have no safe call for it.
 #[cfg(target_os = "linux")]
-const MSS: u32 = 2_600;
+const MSS: u32 = 3_300;
 /// The `SO_RCVBUF` of a new connection. The program's send buffer grows to 10 to 60 times this.
 const RECEIVE_BUFFER_MIN: usize = 4 << 10;
 /// The `SO_RCVBUF` of a fast connection. It holds several reads, so that each is full.
