@@ -6,7 +6,7 @@ use std::io::{self, IoSlice, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
@@ -108,13 +108,36 @@ pub(super) fn attach() -> io::Result<()> {
 
 /// Removes the directory of a parent that a signal has ended.
 pub(super) fn remove_inherited() -> io::Result<()> {
-    let root = inherited()?;
-    fs::remove_file(root.join(SOCKET))?;
-    fs::remove_file(root.join(MARKS))?;
+    remove(&inherited()?)
+}
+
+fn remove(root: &Path) -> io::Result<()> {
+    // The signal may have arrived while the parent was removing them.
+    for name in [SOCKET, MARKS] {
+        let _ = fs::remove_file(root.join(name));
+    }
     fs::remove_dir(root)
 }
 
 fn inherited() -> io::Result<PathBuf> {
     let root = env::var_os(VARIABLE).map(PathBuf::from);
     root.ok_or_else(|| io::Error::other("this flag is for internal use"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn half_removed_directory_is_removed() {
+        for gone in [&[][..], &[SOCKET], &[MARKS], &[SOCKET, MARKS]] {
+            let directory = Directory::create().unwrap();
+            let root = directory.root.path();
+            for name in gone {
+                fs::remove_file(root.join(name)).unwrap();
+            }
+            remove(root).unwrap();
+            assert!(!root.exists(), "{gone:?}");
+        }
+    }
 }
