@@ -81,6 +81,10 @@ impl Shared {
         let mut at = client;
         for value in (client << 32..).map(Some) {
             sleep(PAUSE * 3).await;
+            if self.is_forwarding {
+                // Otherwise all clients could end up at one node, and wait there if it is isolated.
+                at = client;
+            }
             if !self.is_paused.load(SeqCst)
                 && let Some(Reply::Value(expect)) = self.call(&mut at, Call::Get).await
                 && self.call(&mut at, Call::Swap { expect, value }).await == Some(Reply::Done)
