@@ -73,12 +73,12 @@ step_several_leaders() {
         -- r3_ r4_ r9_ r19_
 }
 
-step_secure_suites() { tests/shell/secure_suites.sh | sed -n 's/^test result/= &/p'; }
+step_secure_suites() { tests/shell/secure_suites.sh | sed 's/^test result/= &/'; }
 
 step_tcp() {
     AQUEDUCT_SWITCHES=200 AQUEDUCT_REQUIRE_ALL=1 timeout 1500 \
         cargo test --test sockets -- --nocapture random_switches | grep 'slowest switch' | sed 's/^/= /'
-    tests/shell/tcp_suites.sh | sed -n 's/^test result/= &/p'
+    tests/shell/tcp_suites.sh | sed 's/^test result/= &/'
 }
 
 # The tests of operations, power loss and linearizability, in secure mode.

@@ -24,7 +24,9 @@ cat >>src/net/lib.rs <<'END'
 fn secured(config: &aqueduct_proto::Config) -> std::sync::Arc<aqueduct_proto::Config> {
     use aqueduct_secure::{PrivateKey, Security};
     static SECURITY: std::sync::LazyLock<Security> = std::sync::LazyLock::new(|| {
-        let key = PrivateKey::generate().unwrap();
+        // A test's child process must have the same key.
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/tests/fixtures/929e5b1c/test.key");
+        let key = PrivateKey::load(path).unwrap();
         Security::new(&key, [key.public_key()])
     });
     if config.is_secure() {
