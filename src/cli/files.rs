@@ -108,7 +108,7 @@ pub(crate) struct ReceiveOptions {
     /// The UDP address to listen on
     #[arg(value_name = "UDP_ADDR", value_parser = ListenAddress::parse)]
     address: ListenAddress,
-    /// The directory to store the files in, which is created if it is missing
+    /// The directory to store the files in, which is created at the start if it is missing
     #[arg(long, value_name = "DIR", required_unless_present = "stdout")]
     into: Option<PathBuf>,
     /// Write one file or stream to standard output, and exit

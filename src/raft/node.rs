@@ -264,8 +264,8 @@ impl<S: StateMachine> RaftNode<S> {
         self.change(Members::RemoveLearner { id }).await
     }
 
-    /// Changes a member's address. Call it on the leader, and restart that member at the new
-    /// address.
+    /// Changes a member's address. Restart that member at the new address, and then call this on
+    /// the leader. In the other order, a leader that moves is unreachable for its followers meanwhile.
     ///
     /// Move one node at a time. A cluster cannot follow a majority that moves at once, so use host
     /// names if that can happen.

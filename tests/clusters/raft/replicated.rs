@@ -317,6 +317,29 @@ fn node_at_another_address_says_where_the_cluster_expects_it() {
 }
 
 #[test]
+fn a_leader_that_restarts_elsewhere_votes_again_after_set_address() {
+    run(async {
+        let mut cluster = Cluster::start(Trust::Plaintext).await;
+        let load = Load::start(&cluster);
+        load.progress().await;
+        let moved = cluster.leader().await;
+        cluster.lose_power(&[moved], ()).await;
+        let address = cluster.relocate(moved);
+        cluster.launch(moved).await;
+        loop {
+            let leader = cluster.node(cluster.leader().await);
+            match leader.set_address(moved, &address).await {
+                Ok(()) => break,
+                Err(error) => println!("setting the address: {error}"),
+            }
+        }
+        until(|| cluster.status(moved).members[&moved] == address).await;
+        cluster.lose_power(&[moved % 3 + 1], ()).await;
+        load.finish(&cluster).await;
+    });
+}
+
+#[test]
 fn a_slow_query_does_not_delay_heartbeats() {
     run(async {
         let mut cluster = Cluster::new(Trust::Plaintext);

@@ -205,6 +205,14 @@ impl Cluster {
         }
     }
 
+    /// Gives a stopped node a new address, and returns it.
+    pub(super) fn relocate(&mut self, id: u64) -> String {
+        let host = self.hosts.get_mut(&id).unwrap();
+        host.socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        host.relay = self.paths.to(host.address());
+        host.relay.clone()
+    }
+
     pub(super) fn erase(&mut self, id: u64) {
         let host = self.hosts.get_mut(&id).unwrap();
         (host.disk, host.directory) = (FaultyDisk::default(), TempDir::new().unwrap());
