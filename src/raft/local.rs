@@ -15,6 +15,7 @@ use std::time::Duration;
 use openraft::impls::OneshotResponder;
 use openraft::storage::RaftStateMachine;
 use openraft::{BasicNode, Membership, Raft, RaftTypeConfig, ServerState, TokioRuntime};
+use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::sync::{Semaphore, watch};
 
 pub use self::members::Members;
@@ -40,6 +41,8 @@ pub trait BasicTypes:
         Node = BasicNode,
         AsyncRuntime = TokioRuntime,
         Responder = OneshotResponder<Self>,
+        // openraft implies this, unless a crate enables its `generic-snapshot-data`.
+        SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
     >
 {
 }
