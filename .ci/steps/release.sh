@@ -1,6 +1,6 @@
 # Compatibility with the last release. docs/UPGRADING.md states what is promised.
 
-release=929e5b1c
+release=6c17852b
 
 # Runs cargo in a copy of the release.
 released_cargo() (
