@@ -3,7 +3,8 @@
 #![no_main]
 
 use aqueduct::chain::internal::{
-    Ack, Frame, FrameBuffer, Offer, Overlap, Plan, Replica, Snapshot, State, Upward, Write,
+    Ack, Frame, FrameBuffer, Inventory, Offer, Overlap, Plan, Replica, Snapshot, State, Upward,
+    Watermark, Write, decode_value,
 };
 use aqueduct::chain::{Chain, Member, Store};
 use aqueduct::msg::{Codec, Postcard};
@@ -13,6 +14,10 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     if let Ok(chain) = Chain::decode(bytes) {
         assert_eq!(Chain::decode(&chain.encode()), Ok(chain));
     }
+    let _ = (
+        decode_value::<Watermark>(bytes),
+        decode_value::<Inventory>(bytes),
+    );
     // Add a valid magic number and checksum, without which random input would be rejected at once.
     let mut state = State::default();
     for start in [b"AQCS\x01", b"AQCS\x02"] {

@@ -1,22 +1,32 @@
 //! A chain's keys in the control plane.
 //!
 //! `chain/NAME/config` is the membership record. A replica creates `chain/NAME/live/LEASE` before
-//! the record lists it, and that key exists until the lease ends. So does `chain/NAME/layout/LEASE`,
-//! which holds the shapes of the replica's types.
+//! the record lists it, and that key exists until the lease ends. So do `chain/NAME/layout/LEASE`,
+//! which holds the shapes of the replica's types, and `chain/NAME/data/LEASE`, its [`Inventory`].
+//!
+//! `chain-watermark/NAME` is the [`Watermark`]. It changes often, so it lies outside the prefix that
+//! every replica and client watches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use aqueduct_kv::{Answer, Cmd, Consistency, Expect, KvClient, KvError, Versioned};
+use aqueduct_kv::{
+    Answer, Cmd, Compare, Consistency, Expect, KvClient, KvError, Op, OpAnswer, Txn, Versioned,
+};
 use aqueduct_raft::internal::Schema;
 use bytes::Bytes;
 
-use crate::membership::Chain;
+use crate::membership::{Chain, Evidence, Inventory, Watermark};
+use crate::value::{decode, encode};
+
+/// The pause before a replica repeats a call that has failed.
+pub(crate) const RETRY: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Control {
     pub(crate) kv: KvClient,
     prefix: String,
+    watermark_key: Bytes,
 }
 
 /// A chain's keys as of one revision.
@@ -27,6 +37,7 @@ pub(crate) struct View {
     pub(crate) live: BTreeSet<u64>,
     /// The encoded schema of each lease whose replica has one.
     schemas: BTreeMap<u64, Bytes>,
+    inventories: Vec<Inventory>,
 }
 
 impl View {
@@ -63,13 +74,16 @@ impl View {
 
 impl Control {
     pub(crate) fn new(kv: KvClient, name: &str) -> Self {
-        let prefix = format!("chain/{name}/");
-        Control { kv, prefix }
+        Control {
+            kv,
+            prefix: format!("chain/{name}/"),
+            watermark_key: format!("chain-watermark/{name}").into(),
+        }
     }
 
     pub(crate) async fn read(&self) -> Result<View, KvError> {
         let (mut view, mut after) = (View::default(), None);
-        let types = format!("{}layout/", self.prefix);
+        let [types, data] = ["layout", "data"].map(|it| format!("{}{it}/", self.prefix));
         loop {
             let is_first = after.is_none();
             let page = self
@@ -87,12 +101,71 @@ impl Control {
                     view.record = Some(record);
                 } else if key.starts_with(types.as_bytes()) {
                     view.schemas.extend(record.lease.zip(Some(record.value)));
+                } else if key.starts_with(data.as_bytes()) {
+                    view.inventories.extend(decode::<Inventory>(&record.value));
                 } else {
                     view.live.extend(record.lease);
                 }
             }
             if !page.has_more || after.is_none() {
                 return Ok(view);
+            }
+        }
+    }
+
+    /// Reads what is known about the writes of a chain that `view` shows to be down. The inner error
+    /// says why the watermark is unreadable.
+    pub(crate) async fn evidence(&self, view: &View) -> Result<Result<Evidence, String>, KvError> {
+        let key = self.watermark_key.clone();
+        let stored = self.kv.get(key, Consistency::Linearizable).await?;
+        Ok(match stored.map(|it| decode(&it.value)).transpose() {
+            Ok(watermark) => Ok(Evidence {
+                watermark,
+                inventories: view.inventories.clone(),
+            }),
+            Err(error) => Err(format!(
+                "cannot read its watermark in the control plane: {error}"
+            )),
+        })
+    }
+
+    /// Stores a watermark, unless its head's lease has ended. `revision` is that of the key, as far
+    /// as the caller knows it. The comparison keeps a call that has timed out from undoing this one.
+    pub(crate) async fn store_watermark(
+        &self,
+        watermark: &Watermark,
+        revision: &mut Option<u64>,
+    ) -> Result<(), KvError> {
+        let key = || self.watermark_key.clone();
+        loop {
+            let conditions = [
+                (self.lease_key("live", watermark.head), Expect::Exists),
+                (key(), revision.map_or(Expect::Absent, Expect::Rev)),
+            ];
+            let txn = Txn {
+                cmp: conditions
+                    .map(|(key, expect)| Compare { key, expect })
+                    .into(),
+                then: vec![Op::Put {
+                    key: key(),
+                    value: encode(watermark),
+                    lease: None,
+                }],
+                els: vec![Op::Get { key: key() }],
+            };
+            let Answer::Txn { rev, results, .. } = self.kv.txn(txn).await? else {
+                return Err(KvError::Nonsense);
+            };
+            let found = match &results[..] {
+                [OpAnswer::Written] => {
+                    *revision = Some(rev);
+                    return Ok(());
+                }
+                [OpAnswer::Got(found)] => found.as_ref().map(|it| it.mod_rev),
+                _ => return Err(KvError::Nonsense),
+            };
+            if std::mem::replace(revision, found) == found {
+                return Err(KvError::NotHeld);
             }
         }
     }
@@ -118,7 +191,7 @@ impl Control {
     /// Takes a lease for a replica, and returns its ID.
     pub(crate) async fn register(
         &self,
-        id: u64,
+        inventory: Inventory,
         ttl: Duration,
         schema: Bytes,
     ) -> Result<u64, KvError> {
@@ -128,13 +201,16 @@ impl Control {
             return Err(KvError::Nonsense);
         };
         let put = |kind, value| Cmd::Put {
-            key: format!("{}{kind}/{lease}", self.prefix).into(),
+            key: self.lease_key(kind, lease),
             value,
             lease: Some(lease),
         };
         let types = self.kv.execute(put("layout", schema));
-        let live = self.kv.execute(put("live", id.to_string().into()));
-        tokio::try_join!(types, live).map(|_| lease)
+        let data = self.kv.execute(put("data", encode(&inventory)));
+        let live = self
+            .kv
+            .execute(put("live", inventory.id.to_string().into()));
+        tokio::try_join!(types, data, live).map(|_| lease)
     }
 
     /// Ends a lease and the session, which would otherwise expire by themselves.
@@ -150,4 +226,13 @@ impl Control {
     fn record_key(&self) -> Bytes {
         format!("{}config", self.prefix).into()
     }
+
+    fn lease_key(&self, kind: &str, lease: u64) -> Bytes {
+        format!("{}{kind}/{lease}", self.prefix).into()
+    }
+}
+
+/// Returns whether every further call of the same kind fails with this error too.
+pub(crate) fn needs_new_client(error: &KvError) -> bool {
+    matches!(error, KvError::SessionExpired)
 }

@@ -56,11 +56,11 @@ pub enum NodeError {
         /// Why it cannot be used.
         why: String,
     },
-    /// The directory holds data, but the control plane has no record of the chain.
+    /// The directory holds data, but the control plane has no record of the chain. See
+    /// [`NodeConfig::recover`](crate::NodeConfig::recover).
     #[error("this replica has data, but the control plane has no record of its chain")]
     Unregistered,
     /// Joining would discard committed writes. The directory is left as it is; see
-    /// [`NodeConfig::recover`](crate::NodeConfig::recover) and
     /// [`NodeConfig::accept_loss`](crate::NodeConfig::accept_loss).
     #[error(transparent)]
     Conflict(Conflict),
@@ -81,7 +81,7 @@ impl From<io::Error> for NodeError {
     }
 }
 
-/// The reason why a snapshot or a membership record could not be decoded.
+/// The reason why a snapshot or a value in the control plane could not be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatError {

@@ -18,6 +18,8 @@ use std::fmt;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::loss::Loss;
+
 /// The upper 16 bits of the nonce that starts a branch.
 const PREFIX: u64 = 0xB4A9 << 48;
 const ID_MASK: u64 = (1 << 48) - 1;
@@ -163,6 +165,14 @@ pub struct Conflict {
     pub replica: Position,
     /// The chain's last write.
     pub chain: Position,
+}
+
+impl Conflict {
+    /// Returns the value for [`NodeConfig::accept_loss`](crate::NodeConfig::accept_loss) that gives
+    /// up the replica's writes.
+    pub fn loss(&self) -> Loss {
+        Loss::of(&(self.replica.index, self.replica.branch))
+    }
 }
 
 impl Offer {

@@ -15,6 +15,7 @@ mod error;
 mod history;
 #[doc(hidden)]
 pub mod internal;
+mod loss;
 mod machine;
 mod membership;
 mod node;
@@ -23,12 +24,14 @@ mod replica;
 mod snapshot;
 mod storage;
 mod store;
+mod value;
 mod watchdog;
 mod wire;
 
 pub use client::{ChainClient, ClientConfig, ReadFrom};
 pub use error::{ChainError, FormatError, NodeError};
 pub use history::{Conflict, Position};
+pub use loss::Loss;
 pub use machine::StateMachine;
 pub use membership::{Chain, MEMBERS_MAX, Member, Role};
 pub use node::{ChainNode, NodeConfig};

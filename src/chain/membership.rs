@@ -7,20 +7,22 @@
 //! * Only the tail adds a member, and only once the joiner has caught up and no write can commit
 //!   without it.
 //! * A replica that has restarted or lost its lease never returns to its position. It joins at the
-//!   tail, unless no member is running and the record still lists it as a member.
+//!   tail, unless no member is running and it may [restart](restart) the chain.
+
+mod restart;
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::restart::{Evidence, Inventory, Watermark};
 use crate::error::FormatError;
+use crate::value::{decode, encode};
 
 /// The maximum number of replicas in a chain.
 pub const MEMBERS_MAX: usize = 16;
-const VERSION: u8 = 1;
 
 /// The membership of a chain in one epoch.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -108,7 +110,7 @@ impl fmt::Display for Role {
 }
 
 /// What a replica knows about itself when it considers a change.
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct Candidate {
     /// Its replica ID.
     pub id: u64,
@@ -118,6 +120,10 @@ pub struct Candidate {
     pub lease: u64,
     /// The stamp of its directory.
     pub stamp: Stamp,
+    /// The index of its last write.
+    pub last: u64,
+    /// The lease under which a record last listed this process.
+    pub former_lease: Option<u64>,
     /// The result of [`Replica::may_promote`](crate::internal::Replica::may_promote) in this epoch.
     pub may_promote: bool,
     /// Whether an operator has declared its data to be the best that is left.
@@ -147,6 +153,12 @@ pub enum Wait {
     /// This replica is the only member, but its directory is empty or out of date.
     #[error("this replica was the last member, but its directory is empty or an older copy")]
     DataLost,
+    /// This replica may have all writes, but only these members can confirm that.
+    #[error(
+        "this replica cannot tell whether its directory has the last writes, and is waiting to \
+         compare it with the other members (IDs {0:?})"
+    )]
+    Unconfirmed(Vec<u64>),
     /// The chain still lists another process with this ID.
     #[error("waiting for the lease of another process with this replica ID to end")]
     IdInUse,
@@ -207,17 +219,21 @@ impl Chain {
     }
 
     /// Decides what a replica does next. `live` holds the leases that had not ended. It must have
-    /// been read together with this record or after it.
+    /// been read together with this record or after it. `evidence` matters only if the chain
+    /// [is down](Chain::is_down), and its watermark must have been read after `live`.
     #[doc(hidden)]
-    pub fn next_step(&self, live: &BTreeSet<u64>, me: &Candidate) -> Step {
+    pub fn next_step(&self, live: &BTreeSet<u64>, evidence: &Evidence, me: &Candidate) -> Step {
         let is_live = |member: &Member| live.contains(&member.lease);
         let role = self.role(me.lease);
         let mut next = self.clone();
         next.epoch += 1;
         if !live.contains(&me.lease) {
             return Step::Stay;
-        } else if !self.members.iter().any(is_live) {
-            return self.resume(me);
+        } else if self.is_down(live) {
+            return match evidence.obstacle(self, me) {
+                Some(wait) if !(me.recover && me.stamp.chain == self.id) => Step::Wait(wait),
+                _ => Step::Claim(Chain::of(me, self.id, &self.machine, next.epoch)),
+            };
         } else if role == Role::Waiting {
             if let Some(wait) = self.obstacle(me) {
                 return Step::Wait(wait);
@@ -235,23 +251,9 @@ impl Chain {
         Step::Propose(next)
     }
 
-    /// Decides whether a replica may restart a chain that has no running member.
-    fn resume(&self, me: &Candidate) -> Step {
-        let is_current = |member: &Member| {
-            member.id == me.id && me.stamp.chain == self.id && me.stamp.epoch >= member.since
-        };
-        if (me.recover && me.stamp.chain == self.id) || self.members.iter().any(is_current) {
-            return Step::Claim(Chain::of(me, self.id, &self.machine, self.epoch + 1));
-        }
-        let others = self
-            .members
-            .iter()
-            .map(|it| it.id)
-            .filter(|id| *id != me.id);
-        match Vec::from_iter(others) {
-            others if others.is_empty() => Step::Wait(Wait::DataLost),
-            others => Step::Wait(Wait::NoSource(others)),
-        }
+    /// Returns whether the leases of all members have ended. Only a restart then changes the record.
+    pub(crate) fn is_down(&self, live: &BTreeSet<u64>) -> bool {
+        !self.members.iter().any(|it| live.contains(&it.lease))
     }
 
     fn obstacle(&self, me: &Candidate) -> Option<Wait> {
@@ -264,8 +266,7 @@ impl Chain {
 
     /// Returns the record as the control plane stores it.
     pub fn encode(&self) -> Bytes {
-        let encoded = Postcard.encode(&(VERSION, self));
-        encoded.expect("postcard encodes numbers, strings and lists")
+        encode(self)
     }
 
     /// Parses a stored record.
@@ -273,11 +274,7 @@ impl Chain {
     /// # Errors
     /// If it is corrupt or has another version.
     pub fn decode(bytes: &[u8]) -> Result<Chain, FormatError> {
-        let chain: Chain = match bytes {
-            [VERSION, rest @ ..] => Postcard.decode(rest).map_err(FormatError::invalid)?,
-            [other, ..] => return Err(FormatError::Version(*other)),
-            [] => return Err(FormatError::invalid("it is empty")),
-        };
+        let chain: Chain = decode(bytes)?;
         let leases: BTreeSet<_> = chain.replicas().map(|it| it.lease).collect();
         let is_valid = (1..=MEMBERS_MAX).contains(&chain.members.len())
             && leases.len() == chain.replicas().count()
@@ -307,18 +304,15 @@ mod tests {
     fn a_full_chain_admits_no_replica() {
         let candidate = |id| Candidate {
             id,
-            address: String::new(),
             lease: id,
-            stamp: Stamp::default(),
-            may_promote: false,
-            recover: false,
+            ..Candidate::default()
         };
         let (mut chain, live) = (Chain::of(&candidate(1), 1, "m", 1), (1..=17).collect());
         chain
             .members
             .extend((2..=16).map(|id| candidate(id).member(1)));
         assert_eq!(
-            chain.next_step(&live, &candidate(17)),
+            chain.next_step(&live, &Evidence::default(), &candidate(17)),
             Step::Wait(Wait::Full)
         );
         assert_eq!(Chain::decode(&chain.encode()).as_ref(), Ok(&chain));

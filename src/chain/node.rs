@@ -6,12 +6,11 @@ mod disk;
 mod downstream;
 mod frames;
 mod lease;
-mod member_search;
 mod progress;
-mod recovery;
 mod service;
 mod shared;
 mod upstream;
+mod watermark;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -23,9 +22,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 pub use self::config::NodeConfig;
-use self::recovery::Recovery;
 use self::shared::Shared;
 use crate::error::NodeError;
+use crate::loss::Loss;
 use crate::machine::StateMachine;
 use crate::peers::Peers;
 use crate::replica::Replica;
@@ -141,10 +140,6 @@ impl<S: StateMachine> ChainNode<S> {
         };
         let replica = blocking(restoring).await?;
         let replica = replica.map_err(|error| storage.damaged_log(error))?;
-        if config.recover && storage.stamp().chain == 0 {
-            let why = format!("{} has no data to recover from", config.directory.display());
-            return Err(NodeError::Config(why));
-        }
         storage.save_schema().await?;
         let listener = endpoint.listen()?;
         let (jobs, job_queue) = mpsc::channel(1);
@@ -164,7 +159,6 @@ impl<S: StateMachine> ChainNode<S> {
         network.spawn(upstream::run(shared.clone(), link_queue));
         network.spawn(downstream::run(shared.clone()));
         network.spawn(lease::run(shared.clone(), address, (schema, encoded)));
-        network.spawn(member_search::run(shared.clone()));
         let mut disk = JoinSet::new();
         disk.spawn(disk::run(shared.clone(), storage, job_queue));
         let supervisor = supervise(shared.clone(), [network, disk], stopping, fail);
@@ -202,11 +196,12 @@ impl<S: StateMachine> ChainNode<S> {
         commands.collect()
     }
 
-    pub(crate) fn recovery_cancelled(&self) -> Option<String> {
-        match &self.shared.lock().recovery {
-            Recovery::Cancelled(proof) => Some(proof.clone()),
-            _ => None,
-        }
+    /// Returns the value for [`NodeConfig::recover`] that restarts the chain from this replica.
+    ///
+    /// There is one while the chain is down and the replica has data but cannot restart it, and
+    /// after the replica has stopped with [`NodeError::Unregistered`].
+    pub fn loss_to_recover(&self) -> Option<Loss> {
+        self.shared.lock().loss_to_recover
     }
 
     /// Calls `read` with the committed local state, which may be stale.
@@ -290,12 +285,15 @@ async fn supervise<S: StateMachine>(
         _ = stopping.changed() => None,
     };
     network.shutdown().await;
-    let registration = shared.with(|core| {
+    let (watermark, registration) = shared.with(|core| {
         core.is_closed = true;
-        core.leave()
+        // After a failure, another watermark would change the `Loss` that the node reports.
+        let is_due = core.replica.role().is_head() && ended.is_none();
+        let lease = core.registration.as_ref().filter(|_| is_due).map(|it| it.1);
+        (lease.map(|it| watermark::current(core, it)), core.leave())
     });
     if *stopping.borrow() != Stop::Abruptly {
-        lease::release(registration).await;
+        lease::release(registration, watermark).await;
     }
     let closed = disk.join_next().await;
     let error = [ended, closed]

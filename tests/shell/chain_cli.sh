@@ -8,6 +8,8 @@ replica() {
     "$binary" node --id "$1" --listen "$(at "$1")" --data "r$1" --control "$(at 9)" "${@:2}" >"out$1" 2>&1 &
     pid[$1]=$!
 }
+# Prints the flag with this name that the text on standard input advises.
+flag() { grep -o -- "--$1=[0-9a-f]*" | tail -n 1; }
 
 replica 1
 eventually grep -q 'warning: control plane' out1
@@ -59,10 +61,10 @@ stop 3
 replica 1
 eventually grep -q 'data is from epoch [0-9]* and ends at write [0-9]*.*--recover' out1
 stop 1
-replica 1 --recover
+replica 1 "$(flag recover <out1)"
 eventually members 1
-refuses '*replica is at write *chain at write *--data r3 * --recover`*--data r3 * --accept-loss`*' "${node3[@]}"
-replica 3 --accept-loss
+refuses '*replica is at write *chain at write *--data r3 * --accept-loss=*`*' "${node3[@]}"
+replica 3 "$("${node3[@]}" 2>&1 | flag accept-loss)"
 eventually members 2
 eventually grep -q 'now in r3/aside/[0-9]*-overwritten' out3
 prints blue chain get color --from 3
@@ -70,7 +72,8 @@ prints blue chain get color --from 3
 # Data that was set aside can be read through a control plane of its own.
 cp -r r3/aside/*-overwritten old
 "$binary" control --id 1 --data old-control --control "$(at 8)" >out8 2>&1 &
-"$binary" node --id 3 --listen "$(at 5)" --data old --control "$(at 8)" --recover >out5 2>&1 &
+reader=("$binary" node --id 3 --listen "$(at 5)" --data old --control "$(at 8)")
+"${reader[@]}" "$(timeout 90 "${reader[@]}" 2>&1 | flag recover)" >out5 2>&1 &
 pid[5]=$!
 eventually grep -q 'head and tail' out5
 prints white "$binary" get color --control "$(at 8)"
@@ -80,6 +83,6 @@ stop 5
 "$binary" control --id 1 --data new-control --control "$(at 7)" >out7 2>&1 &
 "$binary" node --id 6 --listen "$(at 6)" --data r6 --control "$(at 7)" >out6 2>&1 &
 eventually grep -q 'head and tail' out6
-refuses '*earlier chain*ends at write *kv delete chain/default/config*--recover`*' \
+refuses '*earlier chain*ends at write *kv delete chain/default/config*how to recover*' \
     timeout 90 "$binary" node --id 3 --listen "$(at 5)" --data old --control "$(at 7)"
 echo "the chain command line works"

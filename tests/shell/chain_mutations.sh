@@ -69,7 +69,7 @@ mutate "the stamp only after catching up" replica/join.rs \
 mutate "the session check" replica/join.rs 's/if !snapshot.may_follow(&self.state)/if false/' \
     recovery::sessions
 mutate "distrust of old records" history.rs 's/ && index > self.unreliable//' history::tests::
-mutate "the refusal" node/disk/join.rs 's/if !self.shared.lock().accepts_loss/if false/' \
+mutate "the refusal" node/disk/join.rs 's/if self.shared.config.accept_loss != Some(conflict.loss())/if false/' \
     directories::a_replica_keeps
 mutate "marking commits in advance" replica/join.rs 's/.max(self.promised)//' replica::tests::
 mutate "the wait for marked writes" replica.rs 's/self.promised == 0/true/' replica::tests::
@@ -78,6 +78,15 @@ mutate "moving data aside" node/disk/join.rs 's/Overlap::All => return/Overlap::
     directories::a_replica_keeps
 mutate "catching up from the log" replica/join.rs 's/if self.owes_state() &&/if false \&\&/' \
     recovery::uncommitted
+
+# Restarts
+mutate "the wait for the other members" membership/restart.rs 's/if !others.is_empty() {/if false {/' \
+    recovery::old_copies restarts::a_copy_from
+mutate "the watermark" membership/restart.rs 's/watermark.map_or(0, |it| it.committed)/0/' restarts::any_current
+mutate "holding responses" node/watermark.rs 's/core.holds_responses |= watermark.is_final;//' \
+    restarts::a_write_after
+mutate "the name of a recovery" node/lease.rs \
+    's/loss == shared.config.recover/shared.config.recover.is_some()/' restarts::a_named
 
 # Progress
 mutate "the disk timeout" watchdog.rs 's/if is_listed &&/if false \&\&/' \

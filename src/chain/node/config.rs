@@ -10,6 +10,7 @@ use aqueduct_proto::Config;
 use aqueduct_proto::crypto::PeerKey;
 
 use crate::error::NodeError;
+use crate::loss::Loss;
 use crate::wire::ChainName;
 
 /// The connections at which a replica refuses clients.
@@ -44,15 +45,20 @@ pub struct NodeConfig {
     pub snapshot_after_bytes: u64,
     /// The largest snapshot that it accepts when it joins. Default 2 GiB.
     pub snapshot_bytes_max: u64,
-    /// If no member is running, restarts the chain from this directory, even if the directory is
-    /// out of date. **The chain loses the writes that this directory lacks**, and replicas that
-    /// have them refuse to join. The setting applies until the replica first becomes a member, or
-    /// finds that a member is running. Default false.
-    pub recover: bool,
+    /// Restarts a chain that is down from this directory, even if the directory is out of date.
+    /// **The chain loses the writes that this directory lacks**, and replicas that have them refuse
+    /// to join. Default `None`.
+    ///
+    /// Start the replica without it first, and take the value from
+    /// [`ChainNode::loss_to_recover`](crate::ChainNode::loss_to_recover). It applies only to that
+    /// replica and its data, and only until the chain has restarted.
+    pub recover: Option<Loss>,
     /// Joins the chain even if the chain lacks writes that this directory has committed. The
-    /// directory's data is then moved below `aside`. The setting applies until the replica first
-    /// becomes a member. Default false.
-    pub accept_loss: bool,
+    /// directory's data is then moved below `aside`. Default `None`.
+    ///
+    /// Take the value from the [`Conflict`](crate::Conflict::loss) with which the replica has
+    /// stopped. It applies only to those writes.
+    pub accept_loss: Option<Loss>,
     /// The key of each replica, which a secure endpoint requires. Only the holder of a replica's key
     /// can replicate under its ID. An ID may have several keys, for rotation. Every other
     /// trusted key may read and write, and a client without a certificate may do nothing.
@@ -82,8 +88,8 @@ impl NodeConfig {
             lease: Duration::from_secs(1),
             snapshot_after_bytes: 16 << 20,
             snapshot_bytes_max: 2 << 30,
-            recover: false,
-            accept_loss: false,
+            recover: None,
+            accept_loss: None,
             replica_keys: Vec::new(),
             control_transport: Config::default(),
             connections: CONNECTIONS_MAX,

@@ -13,14 +13,16 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use super::config::NodeConfig;
-use super::progress;
 use super::shared::{Job, Registration, Shared};
-use crate::control::{Control, View};
+use super::{progress, watermark};
+use crate::control::{Control, RETRY, View, needs_new_client};
 use crate::error::NodeError;
+use crate::loss::Loss;
 use crate::machine::StateMachine;
-use crate::membership::{Candidate, Chain, Stamp, Step, Wait};
+use crate::membership::{
+    Candidate, Chain, Evidence, Inventory, Role, Stamp, Step, Wait, Watermark,
+};
 
-const RETRY: Duration = Duration::from_millis(50);
 /// The timeout of a call to the control plane. It is short, so that an unreachable control plane is
 /// reported soon. Every call is retried.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,6 +33,26 @@ struct Participant<'a, S: StateMachine> {
     lease: u64,
     address: &'a str,
     schema: &'a Schema,
+}
+
+/// The reason why one round of following the membership has ended early.
+enum Interruption {
+    Control(KvError),
+    /// The replica needs a new lease.
+    Leave(&'static str),
+    Stop(NodeError),
+}
+
+impl From<KvError> for Interruption {
+    fn from(error: KvError) -> Self {
+        Interruption::Control(error)
+    }
+}
+
+impl From<NodeError> for Interruption {
+    fn from(error: NodeError) -> Self {
+        Interruption::Stop(error)
+    }
 }
 
 /// Takes one lease after another. Returns only if the replica can never be part of the chain.
@@ -62,8 +84,9 @@ pub(super) async fn run<S: StateMachine>(
             schema: &schema,
         };
         let (why, has_failed) = tokio::select! {
-            () = renew(&shared, &control, lease) => ("its lease has ended".to_owned(), false),
-            ended = participant.follow() => (ended?.to_owned(), false),
+            error = renew(&shared, &control, lease) => (error.to_string(), false),
+            error = watermark::run(&shared, &control, lease) => (error.to_string(), false),
+            ended = participant.follow() => (ended?, false),
             why = progress::until_failure(&shared) => (why, true),
         };
         tracing::warn!(why, "the replica leaves its chain, and will join again");
@@ -73,7 +96,7 @@ pub(super) async fn run<S: StateMachine>(
             core.leave()
         });
         shared.membership.send_replace(None);
-        release(registration).await;
+        release(registration, None).await;
     }
 }
 
@@ -103,11 +126,18 @@ async fn check_cluster(config: &NodeConfig) -> Result<(), NodeError> {
     wrong.map_or(Ok(()), Err)
 }
 
-/// Ends a lease early. The replica must have stopped serving.
-pub(super) async fn release(registration: Option<Registration>) {
-    if let Some((control, lease)) = registration {
-        let _ = timeout(CALL_TIMEOUT, control.deregister(lease)).await;
-    }
+/// Ends a lease early, after storing a head's last watermark. The replica must have stopped serving.
+pub(super) async fn release(registration: Option<Registration>, watermark: Option<Watermark>) {
+    let Some((control, lease)) = registration else {
+        return;
+    };
+    let releasing = async {
+        if let Some(watermark) = watermark {
+            let _ = control.store_watermark(&watermark, &mut None).await;
+        }
+        control.deregister(lease).await
+    };
+    let _ = timeout(CALL_TIMEOUT, releasing).await;
 }
 
 async fn register<S: StateMachine>(
@@ -121,8 +151,14 @@ async fn register<S: StateMachine>(
     kv.timeout = CALL_TIMEOUT.max(kv.attempt * 2);
     let kv = KvClient::connect(config.control.clone(), kv).await?;
     let control = Control::new(kv, &config.chain);
+    let inventory = shared.with(|core| Inventory {
+        id: config.id,
+        stamp: core.stamp,
+        committed: core.replica.committed(),
+        last: core.replica.last(),
+    });
     let sent_at = shared.now();
-    let lease = control.register(config.id, config.lease, schema).await?;
+    let lease = control.register(inventory, config.lease, schema).await?;
     shared.with(|core| {
         core.replica
             .extend_lease(LeaseView::new(config.lease, sent_at).lost_at());
@@ -135,7 +171,7 @@ async fn register<S: StateMachine>(
 ///
 /// A lease that has only lapsed locally is usable again after a renewal, which proves that it never
 /// ended at the control plane.
-async fn renew<S: StateMachine>(shared: &Shared<S>, control: &Control, lease: u64) {
+async fn renew<S: StateMachine>(shared: &Shared<S>, control: &Control, lease: u64) -> KvError {
     loop {
         let view = LeaseView::new(shared.config.lease, shared.now());
         match control.kv.renew_lease(lease).await {
@@ -143,7 +179,7 @@ async fn renew<S: StateMachine>(shared: &Shared<S>, control: &Control, lease: u6
                 shared.with(|core| core.replica.extend_lease(view.lost_at()));
                 sleep(view.renew_at() - shared.now()).await;
             }
-            Err(KvError::NotHeld) => return,
+            Err(error) if error == KvError::NotHeld || needs_new_client(&error) => return error,
             Err(_) => sleep(RETRY).await,
         }
     }
@@ -151,66 +187,75 @@ async fn renew<S: StateMachine>(shared: &Shared<S>, control: &Control, lease: u6
 
 impl<S: StateMachine> Participant<'_, S> {
     /// Returns why the replica needs a new lease.
-    async fn follow(self) -> Result<&'static str, NodeError> {
-        let shared = self.shared;
+    async fn follow(self) -> Result<String, NodeError> {
         loop {
-            let Ok(view) = self.control.read().await else {
-                sleep(RETRY).await;
-                continue;
-            };
-            if !view.live.contains(&self.lease) {
-                return Ok("its lease has ended");
-            }
-            let chain = view.chain(S::NAME).map_err(NodeError::Incompatible)?;
-            // A member was compared when it joined, and so is each replica that joins after it.
-            if let Some(chain) = chain.as_ref().filter(|it| !it.role(self.lease).is_member()) {
-                let checked = view.check_types(chain, |it| self.schema.check_member(it));
-                checked.map_err(NodeError::Incompatible)?;
-            }
-            if let Some((chain, (adopted, _))) =
-                chain.as_ref().zip(shared.membership.borrow().as_ref())
-                && !chain.may_follow(adopted)
-            {
-                return Ok("the control plane has an earlier membership");
-            }
-            let chain = match self.step(chain, &view)? {
-                Step::Propose(chain) if self.may_propose(&chain).await => chain,
-                Step::Claim(chain) => {
-                    let stamp = Stamp {
-                        chain: chain.id,
-                        epoch: chain.epoch,
-                    };
-                    if shared
-                        .run_job(|done| Job::Claim(stamp, done))
-                        .await
-                        .is_none()
-                    {
-                        return Ok("its disk has failed");
-                    }
-                    chain
-                }
-                idle => {
-                    if let Step::Wait(wait) = idle {
-                        shared.set_problem(Some(self.describe(&wait)));
-                    }
-                    tokio::select! {
-                        () = self.control.changed(view.rev) => {}
-                        () = shared.wake_control.notified() => {}
-                        // The watch may be stuck on a node that has failed.
-                        () = sleep(shared.config.lease / 2) => {}
-                    }
-                    continue;
-                }
-            };
-            match self.control.propose(&view, &chain).await {
+            match self.observe().await {
                 Ok(()) => {}
-                Err(KvError::SessionExpired) => return Ok("its session has expired"),
-                Err(error) => {
-                    shared.set_problem(Some(format!("control plane: {error}")));
+                Err(Interruption::Stop(error)) => return Err(error),
+                Err(Interruption::Leave(why)) => return Ok(why.to_owned()),
+                Err(Interruption::Control(error)) if needs_new_client(&error) => {
+                    return Ok(error.to_string());
+                }
+                Err(Interruption::Control(error)) => {
+                    (self.shared).set_problem(Some(format!("control plane: {error}")));
                     sleep(RETRY).await;
                 }
             }
         }
+    }
+
+    /// Reads the membership once, and either proposes a change or waits for one.
+    async fn observe(&self) -> Result<(), Interruption> {
+        let (shared, view) = (self.shared, self.control.read().await?);
+        if !view.live.contains(&self.lease) {
+            return Err(Interruption::Leave("its lease has ended"));
+        }
+        let chain = view.chain(S::NAME).map_err(NodeError::Incompatible)?;
+        // A member was compared when it joined, and so is each replica that joins after it.
+        if let Some(chain) = chain.as_ref().filter(|it| !it.role(self.lease).is_member()) {
+            let checked = view.check_types(chain, |it| self.schema.check_member(it));
+            checked.map_err(NodeError::Incompatible)?;
+        }
+        if let Some((chain, (adopted, _))) = chain.as_ref().zip(shared.membership.borrow().as_ref())
+            && !chain.may_follow(adopted)
+        {
+            return Err(Interruption::Leave(
+                "the control plane has an earlier membership",
+            ));
+        }
+        let mut evidence = Evidence::default();
+        if chain.as_ref().is_none_or(|it| it.is_down(&view.live)) {
+            evidence = self
+                .control
+                .evidence(&view)
+                .await?
+                .map_err(NodeError::Incompatible)?;
+        }
+        let chain = match self.step(chain, &view, &evidence)? {
+            Step::Propose(chain) if self.may_propose(&chain).await => chain,
+            Step::Claim(chain) => {
+                let stamp = Stamp {
+                    chain: chain.id,
+                    epoch: chain.epoch,
+                };
+                let claimed = shared.run_job(|done| Job::Claim(stamp, done)).await;
+                claimed.ok_or(Interruption::Leave("its disk has failed"))?;
+                chain
+            }
+            idle => {
+                if let Step::Wait(wait) = idle {
+                    shared.set_problem(Some(self.describe(&wait)));
+                }
+                tokio::select! {
+                    () = self.control.changed(view.rev) => {}
+                    () = shared.wake_control.notified() => {}
+                    // The watch may be stuck on a node that has failed.
+                    () = sleep(shared.config.lease / 2) => {}
+                }
+                return Ok(());
+            }
+        };
+        Ok(self.control.propose(&view, &chain).await?)
     }
 
     /// Returns whether to propose `chain`. Only this replica's own request to join is held back:
@@ -239,26 +284,24 @@ impl<S: StateMachine> Participant<'_, S> {
     /// data, from which an operator chooses the replica to recover.
     fn describe(&self, wait: &Wait) -> String {
         let core = self.shared.lock();
-        match (wait, core.stamp.epoch, core.replica.last()) {
-            (Wait::NoSource(_) | Wait::DataLost, epoch, last) if core.stamp.chain != 0 => format!(
+        let (epoch, last) = (core.stamp.epoch, core.replica.last());
+        match core.loss_to_recover {
+            Some(_) => format!(
                 "{wait}; this replica's data is from epoch {epoch} and ends at write {last}"
             ),
-            _ => wait.to_string(),
+            None => wait.to_string(),
         }
     }
 
     /// Adopts the membership, and decides how to change it.
-    fn step(&self, chain: Option<Chain>, view: &View) -> Result<Step, NodeError> {
+    fn step(
+        &self,
+        chain: Option<Chain>,
+        view: &View,
+        evidence: &Evidence,
+    ) -> Result<Step, NodeError> {
         let shared = self.shared;
-        let (stamp, has_data, recover) = {
-            let mut core = shared.lock();
-            core.recovery.on_record(chain.as_ref(), self.lease);
-            (
-                core.stamp,
-                core.replica.last() > 0,
-                core.recovery.is_allowed(),
-            )
-        };
+        let (stamp, has_data) = shared.with(|core| (core.stamp, core.replica.last() > 0));
         if let Some(chain) = &chain {
             if has_data && stamp.chain != chain.id {
                 return Err(NodeError::WrongDirectory {
@@ -268,21 +311,57 @@ impl<S: StateMachine> Participant<'_, S> {
             }
             self.adopt(chain);
         }
-        let me = Candidate {
+        let can_recover = chain.as_ref().map_or(has_data, |it| {
+            it.is_down(&view.live) && it.id == stamp.chain
+        });
+        let loss = can_recover.then(|| self.loss(chain.as_ref(), evidence));
+        let me = shared.with(|core| Candidate {
             id: shared.config.id,
             address: self.address.to_owned(),
             lease: self.lease,
             stamp,
-            may_promote: shared.lock().replica.may_promote(),
-            recover,
+            last: core.replica.last(),
+            former_lease: core.former_lease,
+            may_promote: core.replica.may_promote(),
+            recover: loss.is_some() && loss == shared.config.recover,
+        });
+        let step = match chain {
+            Some(chain) => Ok(chain.next_step(&view.live, evidence, &me)),
+            None if has_data && !me.recover => Err(NodeError::Unregistered),
+            None if has_data => {
+                // A new epoch outdates the watermark, which may count the writes that are lost.
+                let watermark = evidence
+                    .watermark
+                    .filter(|it| it.stamp.chain == stamp.chain);
+                let epoch = watermark.map_or(0, |it| it.stamp.epoch).max(stamp.epoch);
+                Ok(Step::Claim(Chain::of(
+                    &me,
+                    stamp.chain,
+                    S::NAME,
+                    epoch.saturating_add(1),
+                )))
+            }
+            None => {
+                let id = getrandom::u64().map_err(std::io::Error::other)?.max(1);
+                Ok(Step::Claim(Chain::of(&me, id, S::NAME, stamp.epoch + 1)))
+            }
         };
-        let id = match chain {
-            Some(chain) => return Ok(chain.next_step(&view.live, &me)),
-            None if has_data && !me.recover => return Err(NodeError::Unregistered),
-            None if has_data => stamp.chain,
-            None => getrandom::u64().map_err(std::io::Error::other)?.max(1),
-        };
-        Ok(Step::Claim(Chain::of(&me, id, S::NAME, stamp.epoch + 1)))
+        shared.lock().loss_to_recover = loss.filter(|_| !matches!(step, Ok(Step::Claim(_))));
+        step
+    }
+
+    /// Names the loss of restarting the chain from this replica. None of these facts changes while
+    /// the chain is down, and a restart changes the record and the watermark.
+    fn loss(&self, chain: Option<&Chain>, evidence: &Evidence) -> Loss {
+        let core = self.shared.lock();
+        let last = core.replica.offer().history.position(core.replica.last());
+        let data = (
+            self.shared.config.id,
+            core.stamp.chain,
+            last.index,
+            last.branch,
+        );
+        Loss::of(&(data, chain, evidence.watermark))
     }
 
     fn adopt(&self, chain: &Chain) {
@@ -296,8 +375,11 @@ impl<S: StateMachine> Participant<'_, S> {
         shared.with(|core| {
             core.replica.configure(chain, self.lease);
             core.watchdog.configure(shared.now(), chain, self.lease);
+            if role != Role::Waiting {
+                core.former_lease = Some(self.lease);
+            }
             if role.is_member() {
-                (core.accepts_loss, core.failure) = (false, None);
+                core.failure = None;
             }
         });
         shared.peers.retain(chain);

@@ -232,10 +232,6 @@ impl<S: StateMachine> ReplicaService<S> {
         if predecessor.is_none_or(|it| !shared.peers.is_key_of(it, cx.peer_key.clone())) {
             return Err(refused(NOT_PREDECESSOR));
         }
-        shared
-            .lock()
-            .recovery
-            .on_running_member("the tail has connected");
         let (writer, acks) = tokio::io::duplex(ACK_BUFFER_BYTES);
         let stamp = Stamp { chain, epoch };
         let link = IncomingLink {

@@ -13,9 +13,9 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::clock::Clock;
 use super::config::NodeConfig;
-use super::recovery::Recovery;
 use crate::control::Control;
 use crate::history::Offer;
+use crate::loss::Loss;
 use crate::machine::{Outcome, StateMachine, Write};
 use crate::membership::{Chain, Stamp};
 use crate::peers::Peers;
@@ -51,13 +51,17 @@ pub(super) struct Core<S: StateMachine> {
     pub(super) stamp: Stamp,
     /// The clients that wait for the write at each index.
     pub(super) writers: BTreeMap<u64, oneshot::Sender<Outcome>>,
+    /// Whether the control plane may have a final watermark of this head.
+    pub(super) holds_responses: bool,
     pub(super) watchdog: Watchdog,
     /// A reason to leave the chain that the watchdog cannot see.
     pub(super) must_leave: Option<String>,
     /// Why the replica last left by itself, until it is a member again.
     pub(super) failure: Option<String>,
-    pub(super) recovery: Recovery,
-    pub(super) accepts_loss: bool,
+    /// The lease under which a record last listed this process.
+    pub(super) former_lease: Option<u64>,
+    /// The value with which an operator can restart the chain from this replica, while it is down.
+    pub(super) loss_to_recover: Option<Loss>,
     pub(super) set_aside: Option<PathBuf>,
     /// The writes in `set_aside`, if that is a file of uncommitted writes.
     pub(super) set_aside_writes: Vec<Write>,
@@ -90,7 +94,7 @@ impl<S: StateMachine> Core<S> {
     pub(super) fn leave(&mut self) -> Option<Registration> {
         self.replica.leave();
         self.writers.clear();
-        self.must_leave = None;
+        (self.must_leave, self.holds_responses) = (None, false);
         self.registration.take()
     }
 
@@ -115,11 +119,12 @@ impl<S: StateMachine> Shared<S> {
                 replica,
                 stamp: storage.stamp(),
                 writers: BTreeMap::new(),
+                holds_responses: false,
                 watchdog: Watchdog::new(config.lease),
                 must_leave: None,
                 failure: None,
-                recovery: Recovery::new(config.recover),
-                accepts_loss: config.accept_loss,
+                former_lease: None,
+                loss_to_recover: None,
                 set_aside: storage.resumed_move.clone(),
                 set_aside_writes: Vec::new(),
                 is_disk_busy: false,
@@ -169,7 +174,9 @@ impl<S: StateMachine> Shared<S> {
             core.replica.leave();
             core.has_panicked = true;
         }
-        while let Some((index, outcome)) = core.replica.poll_recorded_outcome() {
+        while !core.holds_responses
+            && let Some((index, outcome)) = core.replica.poll_recorded_outcome()
+        {
             if let Some(writer) = core.writers.remove(&index) {
                 let _ = writer.send(outcome);
             }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aqueduct_chain::{ChainClient, ChainError, ClientConfig, ReadFrom, Store};
+use aqueduct_chain::{ChainClient, ChainError, ClientConfig, Loss, ReadFrom, Store};
 use clap::builder::{NonEmptyStringValueParser, RangedU64ValueParser};
 use clap::{Args, Parser, Subcommand, value_parser};
 
@@ -124,20 +124,21 @@ pub(crate) struct NodeArguments {
     pub(crate) lease_ms: Option<u64>,
     #[command(flatten)]
     pub(crate) timing: Timing,
-    /// Restart a chain that has no running member, from this replica's data. The chain loses the
-    /// writes that this replica lacks, and replicas that have them refuse to join. Use this for one
-    /// start only. It stops applying once the replica finds a running member
+    /// Restart a chain that is down, from this replica's data. The chain loses the writes that this
+    /// replica lacks, and replicas that have them refuse to join
     ///
-    /// The replica drops the flag with a warning when the tail connects to it, a member answers its
-    /// status request, or a member changes the membership. It then joins or waits like any other
-    /// replica. A lease alone proves nothing, because it outlasts a killed member. Do not leave the
-    /// flag in a service file: if the replica starts while all members are down, it takes over.
-    #[arg(long)]
-    pub(crate) recover: bool,
+    /// Start the replica without the flag first. If it cannot restart the chain by itself, it prints
+    /// the command with LOSS. That value applies only to this replica and its data, and only until
+    /// the chain has restarted, so it does no harm in a service file.
+    #[arg(long, value_name = "LOSS", require_equals = true)]
+    pub(crate) recover: Option<Option<Loss>>,
     /// Join a chain even if it lacks committed writes of this replica, whose data is then moved to
-    /// DATA/aside. Use this for one start only
-    #[arg(long, conflicts_with = "recover")]
-    pub(crate) accept_loss: bool,
+    /// DATA/aside
+    ///
+    /// A replica that refuses to join prints the command with LOSS. That value applies only to those
+    /// writes.
+    #[arg(long, value_name = "LOSS", require_equals = true)]
+    pub(crate) accept_loss: Option<Option<Loss>>,
     #[command(flatten)]
     pub(crate) chain: Chain,
     #[command(flatten)]

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use aqueduct_chain::internal::{Wait, recovery_cancelled};
-use aqueduct_chain::{ChainNode, Command, NodeConfig, NodeError, Store};
+use aqueduct_chain::internal::Wait;
+use aqueduct_chain::{ChainNode, Command, Loss, NodeConfig, NodeError, Store};
 use aqueduct_kv::KvNode;
 use aqueduct_raft::OpenError;
 use aqueduct_raft::internal::create_directory;
@@ -31,9 +31,8 @@ const KEYS_SHOWN_MAX: usize = 10;
 
 const LEASE_LOST: &str = "this replica lost its lease, and will join again. If that repeats on a \
     long path, start it with --rtt or a longer --lease-ms";
-const RECOVERY: &str = ". If the last member's directory cannot be restored, start the replicas \
-    that have data, and compare what each prints. For one start, use --recover on the one with the \
-    highest epoch and, among equals, the highest write. The writes that it lacks are then lost";
+const RECOVER: &str = "--recover";
+const ACCEPT_LOSS: &str = "--accept-loss";
 
 pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
     let ControlArguments {
@@ -111,8 +110,9 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
     config.lease = arguments
         .lease_ms
         .map_or(arguments.timing.lease(), Duration::from_millis);
-    (config.advertise, config.recover) = (arguments.advertise, arguments.recover);
-    config.accept_loss = arguments.accept_loss;
+    config.advertise = arguments.advertise;
+    config.recover = named_loss(RECOVER, arguments.recover, out);
+    config.accept_loss = named_loss(ACCEPT_LOSS, arguments.accept_loss, out);
     if listen.ip().is_unspecified() && config.advertise.is_none() {
         return Err(format!("others cannot reach {listen}; add --advertise HOST:PORT").into());
     }
@@ -128,36 +128,51 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
     }
     let (epoch, last) = (node.data_epoch(), node.status().last);
     let position = format!("This replica's data is from epoch {epoch} and ends at write {last}.");
+    let recovery = node.loss_to_recover().map(recovery_advice);
     match node.shutdown().await {
-        Err(error @ NodeError::Unregistered) => Err(format!("{} {position}", explain(error)))?,
+        Err(error @ NodeError::Unregistered) => Err(format!(
+            "{error}. {position} Check --control. If the control plane has lost its data, {}.",
+            recovery.unwrap_or_default()
+        ))?,
         Err(NodeError::WrongDirectory { path, why }) if why.contains("an earlier chain") => {
             Err(format!(
                 "cannot use {}: {why}. {position} Check --control. To return to this data, stop \
                  the new chain's members, run `kv delete chain/{name}/config` on the control \
-                 plane, and run `{}` on the replica of the earlier chain with the highest epoch \
-                 and, among equals, the highest write. To join the new chain instead, give --data \
-                 a new directory.",
+                 plane, and start this replica again, which then prints how to recover. To join \
+                 the new chain instead, give --data a new directory.",
                 path.display(),
-                command_with("--recover")
             ))?
         }
         result => Ok(result.map_err(explain)?),
     }
 }
 
+/// Returns the value of a flag that accepts a loss, and warns if it has none.
+fn named_loss(flag: &str, given: Option<Option<Loss>>, out: Output) -> Option<Loss> {
+    if given == Some(None) {
+        out.warn(&format!(
+            "{flag} has no effect without a value. If this replica needs the flag, it will print \
+             the whole command"
+        ));
+    }
+    given.flatten()
+}
+
+fn recovery_advice(loss: Loss) -> String {
+    format!(
+        "start the replicas that have data, and compare what each prints. If this one has the \
+         highest epoch and, among equals, the highest write, run `{}`. The writes that it lacks \
+         are then lost",
+        command_with(RECOVER, loss)
+    )
+}
+
 async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
     let (mut role, mut warned, mut checks) = (node.status().role, None, 0);
-    let (mut set_aside, mut is_cancelled) = (None, false);
+    let mut set_aside = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let status = node.status();
-        if let Some(proof) = recovery_cancelled(node).filter(|_| !is_cancelled) {
-            out.warn(&format!(
-                "--recover no longer applies, because the chain is running: {proof}. To recover \
-                 from this replica, stop all members before you start it"
-            ));
-            is_cancelled = true;
-        }
         if role.is_member() && !status.role.is_member() {
             out.warn(&match &status.problem {
                 Some(problem) => format!("this replica has left the chain: {problem}"),
@@ -182,12 +197,20 @@ async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
         };
         checks = CHECKS_BEFORE_WARNING.min(checks + 1);
         // Compare only the text before the colon, so that changing details cause no new warning.
-        let kind = problem.split(':').next().map(str::to_owned);
+        let loss = node.loss_to_recover();
+        let kind = Some((problem.split(':').next().map(str::to_owned), loss));
         if checks == CHECKS_BEFORE_WARNING && std::mem::replace(&mut warned, kind) != warned {
-            let is_down = problem.starts_with(&Wait::DataLost.to_string())
-                || problem.contains("data is from epoch");
-            let advice = if is_down { RECOVERY } else { "" };
-            out.warn(&format!("{problem}{advice}"));
+            out.warn(&match loss {
+                Some(loss) => format!(
+                    "{problem}. If no member can return with its current directory, {}",
+                    recovery_advice(loss)
+                ),
+                None if problem == Wait::DataLost.to_string() => format!(
+                    "{problem}. If that directory cannot be restored, start the replicas that \
+                     have data, which then print how to recover"
+                ),
+                None => problem,
+            });
         }
     }
 }
@@ -218,23 +241,18 @@ fn explain(error: NodeError) -> String {
     let advice = match error {
         NodeError::Damaged { .. } => {
             "Move the directory away and start again; the replica will copy the data from the \
-             others. If it was the last member, see --recover"
+             others. If it was the last member, they print how to recover"
         }
         NodeError::WrongDirectory { .. } => {
             "Check that --id, --chain and --data belong together. A new replica needs a directory \
              of its own"
         }
-        NodeError::Unregistered => {
-            "Check --control. If the control plane has lost its data, use --recover on the replica \
-             with the highest epoch and, among equals, the highest write"
-        }
-        NodeError::Conflict(_) => {
+        NodeError::Conflict(conflict) => {
             return format!(
-                "{error}. To keep this replica's writes, stop the chain's members and run `{}`; a \
-                 member that has accepted other writes then needs --accept-loss. To keep the \
-                 chain's, and move this replica's data aside, run `{}`, once.",
-                command_with("--recover"),
-                command_with("--accept-loss")
+                "{error}. To keep this replica's writes, stop the chain's members and start this \
+                 replica again, which then prints how to recover. To keep the chain's, and move \
+                 this replica's data aside, run `{}`.",
+                command_with(ACCEPT_LOSS, conflict.loss())
             );
         }
         _ => return error.to_string(),
@@ -243,13 +261,14 @@ fn explain(error: NodeError) -> String {
 }
 
 /// Returns this process's command line for a shell, with `flag` as its only recovery flag.
-fn command_with(flag: &str) -> String {
-    replace_flag(std::env::args_os(), flag)
+fn command_with(flag: &str, loss: Loss) -> String {
+    replace_flag(std::env::args_os(), &format!("{flag}={loss}"))
 }
 
 fn replace_flag(words: impl Iterator<Item = OsString>, flag: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./:,=".contains(it);
-    let words = words.filter(|it| it != "--recover" && it != "--accept-loss");
+    let is_flag = |it: &str| matches!(it.split('=').next(), Some(RECOVER | ACCEPT_LOSS));
+    let words = words.filter(|it| !it.to_str().is_some_and(is_flag));
     let words = words.map(|word| match word.to_string_lossy() {
         word if !word.is_empty() && word.chars().all(is_plain) => word.into_owned(),
         word => format!("'{}'", word.replace('\'', "'\"'\"'")),
@@ -263,8 +282,8 @@ mod tests {
 
     #[test]
     fn a_suggested_command_has_one_recovery_flag() {
-        let words = ["chain", "--accept-loss", "a b", "--recover"].map(OsString::from);
-        let command = replace_flag(words.into_iter(), "--recover");
-        assert_eq!(command, "chain 'a b' --recover");
+        let words = ["chain", "--accept-loss", "a b", "--recover=1"].map(OsString::from);
+        let command = replace_flag(words.into_iter(), "--recover=2");
+        assert_eq!(command, "chain 'a b' --recover=2");
     }
 }

@@ -40,6 +40,12 @@ impl<'a> Chain<'a> {
         self.sandbox.start_as(shell, "sh")
     }
 
+    /// Starts a replica, and then the command with which it offers to recover the chain.
+    fn recover(&self, id: u64) -> Process {
+        let advice = self.replica(id, "").wait_for("are then lost");
+        member(self.follow(&advice, "--recover="))
+    }
+
     fn put(&self, color: &str) {
         self.store.chain(&["put", "color", color]).expect(0, "");
     }
@@ -87,9 +93,9 @@ fn move_away(sandbox: &Sandbox, name: &str) {
 fn a_replica_with_later_writes_recovers_just_after_the_members_were_killed() {
     let sandbox = Sandbox::new();
     let chain = Chain::stopped(&sandbox, 11_000);
-    let older = member(chain.replica(1, "--recover"));
+    let older = chain.recover(1);
     chain.put("green");
-    let advice = chain.replica(2, "").wait_for("stop the chain's members");
+    chain.replica(2, "").wait_for("stop the chain's members");
     while chain
         .store
         .chain(&["status"])
@@ -97,7 +103,7 @@ fn a_replica_with_later_writes_recovers_just_after_the_members_were_killed() {
         .contains("joining")
     {}
     drop(older);
-    let _recovered = member(chain.follow(&advice, "--recover"));
+    let _recovered = chain.recover(2);
     chain.expect("2", "blue");
 
     let advice = chain.replica(1, "").wait_for("To keep the chain's");
@@ -106,13 +112,19 @@ fn a_replica_with_later_writes_recovers_just_after_the_members_were_killed() {
 }
 
 #[test]
-fn a_replica_says_that_a_running_member_cancels_recovery() {
+fn a_flag_without_its_loss_recovers_nothing() {
     let sandbox = Sandbox::new();
     let chain = Chain::stopped(&sandbox, 28_000);
-    let _running = member(chain.replica(2, ""));
-    let older = member(chain.replica(1, "--recover"));
-    older.wait_for("--recover no longer applies");
-    chain.expect("1", "blue");
+    let advice = chain.replica(1, "--recover").wait_for("are then lost");
+    // The chain runs and stops again, so the command is out of date.
+    let last = member(chain.replica(2, ""));
+    chain.put("green");
+    stop(last);
+    let older = chain.follow(&advice, "--recover=");
+    let later = older.wait_for("are then lost");
+    assert_ne!(quoted(&later, "--recover="), quoted(&advice, "--recover="));
+    let _running = (member(chain.replica(2, "")), member(older));
+    chain.expect("1", "green");
 }
 
 #[test]
@@ -123,10 +135,10 @@ fn corrupted_replicas_are_replaced_even_if_one_was_the_last_member() {
     chain.replica(2, "").wait_for("Move the directory away");
     move_away(&sandbox, "r2");
     let [older, empty] = [1, 2].map(|id| chain.replica(id, ""));
-    empty.wait_for("use --recover on the one with the highest epoch");
-    older.wait_for("data is from epoch");
+    empty.wait_for("which then print how to recover");
+    let advice = older.wait_for("data is from epoch");
     drop(older);
-    let (recovered, _copy) = (member(chain.replica(1, "--recover")), member(empty));
+    let (recovered, _copy) = (member(chain.follow(&advice, "--recover=")), member(empty));
     chain.expect("2", "red");
 
     drop(recovered);
@@ -144,11 +156,11 @@ fn the_highest_epoch_recovers_a_chain_that_the_control_plane_has_lost() {
     chain.lose_record();
     let mut ids = [1, 2];
     ids.sort_by_cached_key(|id| {
-        let advice = chain.replica(*id, "").wait_for("use --recover");
-        let words = advice.split([' ', '.']);
+        let advice = chain.replica(*id, "").wait_for("are then lost");
+        let words = advice[advice.find("data is from").unwrap()..].split([' ', '.']);
         Vec::from_iter(words.filter_map(|it| it.parse::<u64>().ok()))
     });
-    let _recovered = member(chain.replica(ids[1], "--recover"));
+    let _recovered = chain.recover(ids[1]);
     let _joined = member(chain.replica(ids[0], ""));
     chain.expect("1", "blue");
 }
@@ -164,7 +176,7 @@ fn an_earlier_chain_replaces_a_new_one_of_its_name() {
     drop(new);
     let delete = Vec::from_iter(quoted(&advice, "kv delete").split(' '));
     chain.store.kv(&delete[1..]).expect(0, "");
-    let _recovered = member(chain.follow(&advice, "--recover"));
+    let _recovered = chain.recover(2);
 
     chain.replica(3, "").wait_for("give --data a new directory");
     move_away(&sandbox, "r3");

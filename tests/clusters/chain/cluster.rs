@@ -1,6 +1,6 @@
 //! A control plane and replicas on loopback, in one process, and clients that record a history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use aqueduct::tokio::Endpoint;
 use aqueduct_chain::{
-    ChainClient, ChainError, ChainNode, ClientConfig, NodeConfig, ReadFrom, Role, StateMachine,
-    Store,
+    ChainClient, ChainError, ChainNode, ClientConfig, Loss, NodeConfig, NodeError, ReadFrom, Role,
+    StateMachine, Store,
 };
-use aqueduct_kv::{Expect, KvNode, Versioned};
+use aqueduct_kv::{Cmd, Consistency, Expect, KvClient, KvNode, Versioned};
 use aqueduct_raft::RaftProfile;
 use aqueduct_testkit::random::Random;
 use bytes::Bytes;
@@ -119,6 +119,46 @@ impl<S: StateMachine> Cluster<S> {
         self.nodes.remove(&id).unwrap().shutdown().await.unwrap();
     }
 
+    /// Kills all replicas at once, and ends their leases.
+    pub(crate) async fn crash(&mut self) {
+        self.nodes.clear();
+        self.end_leases().await;
+    }
+
+    /// Ends all leases of the chain, the newest first.
+    pub(crate) async fn end_leases(&self) {
+        let (kv, prefix) = (self.kv().await, format!("chain/{CHAIN}/live/"));
+        let live = kv.range(prefix, None, Consistency::Linearizable).await;
+        let leases = live
+            .unwrap()
+            .records
+            .into_iter()
+            .filter_map(|it| it.1.lease);
+        for id in BTreeSet::from_iter(leases).into_iter().rev() {
+            // A short lease may have ended already.
+            let _ = kv.execute(Cmd::LeaseRevoke { id, term: None }).await;
+        }
+    }
+
+    /// Runs a replica until it asks an operator to recover the chain.
+    pub(crate) async fn loss_to_recover(&self, config: NodeConfig) -> Loss {
+        loss_to_recover::<S>(config).await
+    }
+
+    /// Restarts the chain from a replica that cannot do so by itself.
+    pub(crate) async fn recover(&mut self, mut config: NodeConfig) {
+        config.recover = Some(self.loss_to_recover(config.clone()).await);
+        self.launch(config).await.serving().await.unwrap();
+    }
+
+    pub(crate) async fn kv(&self) -> KvClient {
+        let mut config = aqueduct_kv::ClientConfig::new(CLUSTER);
+        (config.timeout, config.transport) = (TIMEOUT / 2, mode::client());
+        KvClient::connect(self.addresses.clone(), config)
+            .await
+            .unwrap()
+    }
+
     /// Returns the ID of a replica with this role, once there is one.
     pub(crate) async fn find(&self, role: Role) -> u64 {
         loop {
@@ -138,6 +178,21 @@ impl<S: StateMachine> Cluster<S> {
         let connecting = ChainClient::connect(self.addresses.clone(), client_config(TIMEOUT / 2));
         connecting.await.unwrap()
     }
+}
+
+/// Runs a replica until it asks an operator to recover the chain.
+pub(crate) async fn loss_to_recover<S: StateMachine>(config: NodeConfig) -> Loss {
+    let node = ChainNode::<S>::start(endpoint().await, config)
+        .await
+        .unwrap();
+    until(|| node.loss_to_recover().is_some() || node.status().is_serving).await;
+    let loss = node.loss_to_recover().expect("it needs an operator");
+    let stopped = node.shutdown().await;
+    assert!(
+        matches!(stopped, Ok(()) | Err(NodeError::Unregistered)),
+        "{stopped:?}"
+    );
+    loss
 }
 
 pub(crate) async fn value(client: &ChainClient<Store>, key: &'static str) -> Option<Bytes> {

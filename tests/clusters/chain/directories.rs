@@ -9,7 +9,7 @@ use aqueduct_chain::{ChainNode, Conflict, NodeError, StateMachine, Store};
 
 use crate::chain::cluster::{Cluster, endpoint, run, until, value};
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     let _ = fs::remove_dir_all(to);
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
@@ -19,18 +19,14 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-async fn expect_wait(cluster: &mut Cluster, id: u64, wait: Wait) {
+pub(crate) async fn expect_wait(cluster: &mut Cluster, id: u64, wait: Wait) {
     let node = cluster.launch(cluster.config(id)).await;
     let expected = match wait {
         Wait::NoSource(_) => format!("{wait}; this replica's data is from epoch "),
         _ => wait.to_string(),
     };
-    until(|| {
-        node.status()
-            .problem
-            .is_some_and(|it| it.starts_with(&expected))
-    })
-    .await;
+    let waits = |problem: String| problem.starts_with(&expected);
+    until(|| node.status().is_serving || node.status().problem.is_some_and(waits)).await;
     assert!(!node.status().is_serving);
     cluster.stop(id).await;
 }
@@ -80,24 +76,25 @@ fn a_replica_keeps_its_writes_until_an_operator_accepts_their_loss() {
         copy(&cluster.directory(2), &cluster.directory(9));
         cluster.stop(2).await;
         copy(&cluster.directory(9), &cluster.directory(2));
-        let mut config = cluster.config(1);
-        config.recover = true;
-        cluster.launch(config).await.serving().await.unwrap();
+        cluster.recover(cluster.config(1)).await;
 
         // The chain first has fewer writes than the replica, and then equally many but different
         // ones.
+        let mut loss = None;
         for chain_index in [committed - 2, committed] {
             let refused = cluster.launch(cluster.config(2)).await.serving().await;
-            let Err(NodeError::Conflict(Conflict { replica, chain, .. })) = refused else {
+            let Err(NodeError::Conflict(conflict @ Conflict { replica, chain, .. })) = refused
+            else {
                 panic!("{refused:?}")
             };
             assert_eq!((replica.index, chain.index), (committed, chain_index));
             assert_ne!(replica.branch, chain.branch);
+            assert_eq!(*loss.get_or_insert(conflict.loss()), conflict.loss());
             client.put("k", "only on 1").await.unwrap();
         }
 
         let mut config = cluster.config(2);
-        config.accept_loss = true;
+        config.accept_loss = loss;
         let node = cluster.launch(config).await;
         node.serving().await.unwrap();
         let mut config = cluster.config(2);
@@ -190,13 +187,16 @@ fn an_operator_can_recover_from_an_older_replica_but_not_by_accident() {
         client.put("k", "lost").await.unwrap();
         cluster.stop(2).await;
 
-        let mut empty = cluster.config(3);
-        empty.recover = true;
-        let refused = ChainNode::<Store>::start(endpoint().await, empty).await;
-        assert!(matches!(refused, Err(NodeError::Config(_))));
-        let mut config = cluster.config(1);
-        config.recover = true;
-        cluster.launch(config).await.serving().await.unwrap();
+        let empty = cluster.launch(cluster.config(3)).await;
+        until(|| {
+            empty
+                .status()
+                .problem
+                .is_some_and(|it| it.contains("has all writes"))
+        })
+        .await;
+        assert_eq!(empty.loss_to_recover(), None);
+        cluster.recover(cluster.config(1)).await;
         assert_eq!(value(&client, "k").await.unwrap(), "kept");
     });
 }
@@ -212,9 +212,7 @@ fn a_new_control_plane_never_causes_data_to_be_overwritten() {
         let error = new.launch(new.config(1)).await.stopped().await;
         assert!(matches!(error, NodeError::Unregistered), "{error}");
 
-        let mut config = new.config(1);
-        config.recover = true;
-        new.launch(config).await.serving().await.unwrap();
+        new.recover(new.config(1)).await;
         assert_eq!(value(&new.client().await, "k").await.unwrap(), "v");
 
         let mut other = Cluster::<Store>::new(1).await;

@@ -255,9 +255,9 @@ fn a_joiner_that_hangs_leaves_until_it_recovers() {
         cluster.launch(cluster.config(2)).await;
         until(|| HANG.lock().unwrap().is_none()).await;
         timeout(LEASE * 20, cluster.add([3])).await.unwrap();
-        let status = cluster.nodes[&2].status();
-        assert_eq!(status.role, Role::Waiting);
-        assert_eq!(status.problem, Some(Fault::Disk.to_string()));
+        let hung = &cluster.nodes[&2];
+        until(|| hung.status().problem == Some(Fault::Disk.to_string())).await;
+        assert_eq!(hung.status().role, Role::Waiting);
         drop(release);
         cluster.nodes[&2].serving().await.unwrap();
     });

@@ -66,12 +66,15 @@ impl Simulation {
         nodes.max_by_key(|(_, it)| rank(&it.disk)).unwrap().0
     }
 
-    /// Lets the replica `stale` restart the chain and accept some writes. Expects the others to
-    /// refuse to join.
+    /// Recovers the chain from the replica `stale`, which then accepts some writes. Expects the
+    /// others to refuse to join.
     fn return_first(&mut self, stale: usize) {
         self.is_forked = true;
         self.world.act(Action::Restart(stale));
         self.idle(2);
+        assert_eq!(self.world.serving(), 0, "it needs no operator");
+        self.world.nodes[stale].recovers = true;
+        self.idle(1);
         assert_eq!(self.node_with(Role::Sole), Some(stale));
         let leases = self.random.below(3);
         self.load(leases);
@@ -80,6 +83,30 @@ impl Simulation {
         assert_eq!(self.refusals(), self.world.nodes.len() - 1);
         self.repair();
     }
+}
+
+#[test]
+fn old_copies_lose_no_write_while_one_member_has_its_data() {
+    for_seeds(3, |it| {
+        let intact = it.any_node();
+        let copies = Vec::from_iter(it.world.nodes.iter().map(|it| it.disk.clone()));
+        let count = 1 + it.random.below(5);
+        it.expect_writes(count);
+        it.crash_all();
+        let (visible, first) = (it.world.visible.index(), it.any_node());
+        it.is_forked = true;
+        for (at, copy) in copies.into_iter().enumerate().filter(|it| it.0 != intact) {
+            it.world.nodes[at].disk = copy;
+        }
+        for at in (first..first + 3).map(|it| it % 3) {
+            assert_eq!(it.world.serving(), 0);
+            it.world.act(Action::Restart(at));
+            it.idle(2);
+        }
+        it.idle(1);
+        assert_eq!((it.refusals(), it.world.serving()), (0, 3));
+        assert!(it.world.nodes.iter().all(|it| it.disk.last() >= visible));
+    });
 }
 
 #[test]
@@ -201,6 +228,7 @@ fn a_write_without_a_response_is_set_aside() {
         assert!(replica.poll_recorded_outcome().is_none());
         it.crash_all();
         (it.world.nodes[tail].disk, it.is_forked) = (copy, true);
+        it.world.nodes[tail].recovers = true;
         it.world.act(Action::Restart(tail));
         it.idle(2);
         it.repair();

@@ -11,7 +11,8 @@ use aqueduct::msg::tokio::Pool;
 use aqueduct::msg::{Class, Codec, Hello, PoolConfig, Postcard};
 use aqueduct_chain::internal::{Outcome, Rejection, Write};
 use aqueduct_chain::{
-    ChainClient, ChainNode, ClientConfig, Command, NodeConfig, ReadFrom, Response, Store,
+    ChainClient, ChainNode, ClientConfig, Command, NodeConfig, ReadFrom, Response, StateMachine,
+    Store,
 };
 use aqueduct_clusters::archive;
 use aqueduct_kv::{Cmd, KvClient, KvNode};
@@ -19,7 +20,7 @@ use aqueduct_raft::PeerIdentity;
 use aqueduct_testkit::cases;
 
 use self::archive::{Archive, CLUSTER, OTHER_BUILDS, RELEASES, records_of};
-use crate::chain::cluster::{endpoint, run};
+use crate::chain::cluster::{endpoint, loss_to_recover, run};
 
 const NAME: &str = "default";
 const COMMANDS: u8 = 18;
@@ -39,6 +40,60 @@ fn chain_from_previous_release_restarts_from_its_tail() {
     }
 }
 
+#[test]
+fn chain_from_previous_release_restarts_by_itself_once_all_members_return() {
+    for release in cases(RELEASES.iter().rev()) {
+        run(async {
+            let archive = Archive::unpack(release, "chain");
+            let (_node, control) = start_control(&archive).await;
+            end_leases(&archive, &control).await;
+            let start = async |id| {
+                let config = config(&archive, &control, id);
+                ChainNode::<Store>::start(endpoint().await, config)
+                    .await
+                    .unwrap()
+            };
+            for node in &[start(1).await, start(2).await] {
+                node.serving().await.unwrap();
+                let records = archive.records("records.json");
+                assert_eq!(node.inspect(Store::clone), Store::from(records));
+            }
+        });
+    }
+}
+
+/// A state machine with the name and the state of [`Store`], and other commands.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[serde(transparent)]
+struct Impostor(Store);
+
+impl StateMachine for Impostor {
+    const NAME: &str = Store::NAME;
+    type Command = u64;
+    type Response = Response;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: u64, _: u64) -> Response {
+        unreachable!("it does not start")
+    }
+
+    fn query(&self, (): &()) {}
+}
+
+#[test]
+fn released_record_of_types_refuses_other_commands() {
+    run(async {
+        for release in [RELEASES, OTHER_BUILDS].map(|it| it.last().unwrap()) {
+            let archive = Archive::unpack(release, "chain");
+            let config = config(&archive, &["127.0.0.1:9".into()], 1);
+            let refused = ChainNode::<Impostor>::start(endpoint().await, config).await;
+            let error = refused.unwrap_err().to_string();
+            assert!(error.contains("would misread"), "{error}");
+        }
+    });
+}
+
 /// A replica's files do not depend on openraft's features, unlike those of its control plane.
 #[test]
 fn replicas_of_another_build_open_with_all_data() {
@@ -55,7 +110,8 @@ fn replicas_of_another_build_open_with_all_data() {
                 .await
                 .unwrap();
             let mut config = NodeConfig::new(CLUSTER, vec![address], NAME, id, archive.path(id));
-            (config.recover, config.lease) = (true, TIMEOUT);
+            config.lease = TIMEOUT;
+            config.recover = Some(loss_to_recover::<Store>(config.clone()).await);
             let node = ChainNode::<Store>::start(endpoint().await, config)
                 .await
                 .unwrap();
@@ -80,9 +136,11 @@ async fn restart(release: &str, order: [u64; 2]) {
     check_membership(&archive, &control).await;
     end_leases(&archive, &control).await;
 
+    // The chain was not idle when it stopped, so one replica alone needs an operator.
+    let recover = loss_to_recover::<Store>(config(&archive, &control, order[0])).await;
     let start = async |id| {
-        let mut config = NodeConfig::new(CLUSTER, control.clone(), NAME, id, archive.path(id));
-        config.lease = TIMEOUT;
+        let mut config = config(&archive, &control, id);
+        config.recover = Some(recover);
         let endpoint = endpoint().await;
         let address = endpoint.local_addr().unwrap().to_string();
         let node = ChainNode::<Store>::start(endpoint, config).await.unwrap();
@@ -114,6 +172,12 @@ async fn restart(release: &str, order: [u64; 2]) {
     check_retries(order[1], address, &sessions).await;
     let written = connect(&control).await.put("new", "").await;
     assert!(written.unwrap() > writes);
+}
+
+fn config(archive: &Archive, control: &[String], id: u64) -> NodeConfig {
+    let mut config = NodeConfig::new(CLUSTER, control.to_vec(), NAME, id, archive.path(id));
+    config.lease = TIMEOUT;
+    config
 }
 
 async fn start_control(archive: &Archive) -> (KvNode, Vec<String>) {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use aqueduct::time::Time;
-use aqueduct_chain::internal::{Candidate, Stamp, State, Step, Write};
+use aqueduct_chain::internal::{Candidate, Evidence, Inventory, Stamp, State, Step, Write};
 use aqueduct_chain::{Chain, Member, Role, StateMachine};
 use aqueduct_kv::internal::LeaseView;
 
@@ -30,6 +30,8 @@ pub(crate) struct World {
     /// The deadline of each lease that has not ended.
     leases: BTreeMap<u64, Time>,
     last_lease: u64,
+    /// What each lease's replica had when it took the lease. No head stores a watermark here.
+    inventories: BTreeMap<u64, Inventory>,
     pub(crate) nodes: Vec<Node>,
     pub(crate) links: Vec<Link>,
     /// The latest state that any member has committed.
@@ -92,18 +94,15 @@ impl World {
     fn start(count: usize, is_minimal: bool) -> Self {
         let stamp = Stamp { chain: 1, epoch: 1 };
         let first = Candidate {
-            id: 0,
-            address: String::new(),
-            lease: 0,
             stamp,
-            may_promote: false,
-            recover: false,
+            ..Candidate::default()
         };
         let mut world = World {
             now: Time::ZERO,
             record: Chain::of(&first, stamp.chain, Journal::NAME, stamp.epoch),
             leases: BTreeMap::new(),
             last_lease: 0,
+            inventories: BTreeMap::new(),
             nodes: vec![Node::new(); count],
             links: Vec::new(),
             visible: State::default(),
@@ -247,7 +246,15 @@ impl World {
         if !self.leases.contains_key(&self.nodes[at].lease) {
             self.leave(at, false);
             self.last_lease += 1;
-            self.nodes[at].lease = self.last_lease;
+            let node = &mut self.nodes[at];
+            node.lease = self.last_lease;
+            let inventory = Inventory {
+                id: u64::try_from(at).unwrap(),
+                stamp: node.disk.stamp,
+                committed: node.replica.as_ref()?.committed(),
+                last: node.replica.as_ref()?.last(),
+            };
+            self.inventories.insert(node.lease, inventory);
         }
         let node = &mut self.nodes[at];
         self.leases.insert(node.lease, self.now + LEASE);
@@ -280,6 +287,9 @@ impl World {
             }
         }
         let role = replica.role();
+        if role != Role::Waiting {
+            node.former_lease = Some(node.lease);
+        }
         node.recovers &= !role.is_member();
         node.accepts_loss &= !role.is_member();
         let me = Candidate {
@@ -287,13 +297,20 @@ impl World {
             address: String::new(),
             lease: node.lease,
             stamp: node.disk.stamp,
+            last: replica.last(),
+            former_lease: node.former_lease,
             may_promote: replica.may_promote(),
             recover: node.recovers,
         };
         let watchdog = &node.watchdog;
         let may_join = watchdog.may_join(self.now) && (is_reached || !watchdog.has_failed());
         let live = self.leases.keys().copied().collect();
-        node.proposal = match self.record.next_step(&live, &me) {
+        let inventories = self.leases.keys().filter_map(|it| self.inventories.get(it));
+        let evidence = Evidence {
+            watermark: None,
+            inventories: inventories.copied().collect(),
+        };
+        node.proposal = match self.record.next_step(&live, &evidence, &me) {
             Step::Propose(chain) if role != Role::Waiting || may_join => Some(chain),
             Step::Claim(chain) if node.writing.is_none() => {
                 node.disk.stamp.epoch = chain.epoch;
@@ -307,6 +324,7 @@ impl World {
     fn crash(&mut self, at: usize) -> Option<()> {
         let node = &mut self.nodes[at];
         (node.replica, node.writing, node.adopted, node.busy_since) = (None, None, None, None);
+        node.former_lease = None;
         // Messages that the crashed node has sent may still arrive.
         self.links.retain(|link| link.to != at);
         Some(())

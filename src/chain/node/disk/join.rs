@@ -85,7 +85,9 @@ impl<S: StateMachine> Disk<S> {
     /// Stops the node if it would lose committed writes, unless the operator has accepted that.
     fn check(&self, overlap: Overlap) -> Result<(), NodeError> {
         match overlap {
-            Overlap::Conflict(conflict) if !self.shared.lock().accepts_loss => {
+            Overlap::Conflict(conflict)
+                if self.shared.config.accept_loss != Some(conflict.loss()) =>
+            {
                 Err(NodeError::Conflict(conflict))
             }
             _ => Ok(()),
