@@ -6,7 +6,7 @@ mod notes;
 pub(super) mod tally;
 
 use aqueduct_clusters::archive::{Archive, OTHER_BUILDS, RELEASES};
-use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError};
+use aqueduct_raft::{NodeConfig, NodeError, Previous, RaftNode, RequestError, Upgrade};
 
 use self::notes::{EARLY, Note, Notes, commands};
 use self::tally::{Command, Query, Reply, Tally, first};
@@ -28,10 +28,49 @@ impl aqueduct_raft::StateMachine for Numbers {
     fn query(&self, (): &()) {}
 }
 
-/// Returns the releases that have `RaftNode`.
-fn with_raft_node(releases: &[&'static str]) -> Vec<&'static str> {
-    let first = releases.iter().position(|it| it.starts_with("929e5b1c"));
-    releases[first.unwrap()..].to_vec()
+/// Another second version of the tally, which only the record of the types reveals.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct SignedTally(i64);
+
+impl aqueduct_raft::StateMachine for SignedTally {
+    const NAME: &str = "tally";
+    type Command = u64;
+    type Response = u64;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: u64, amount: u64) -> u64 {
+        amount
+    }
+
+    fn query(&self, (): &()) {}
+
+    fn previous() -> Option<Previous<Self>> {
+        let upgrade = Upgrade::<first::Tally, Self> {
+            state: |old| SignedTally(old.0.cast_signed()),
+            command: |amount| Some(*amount),
+            response: |sum| sum,
+            query: |_, ()| Some(()),
+        };
+        Some(upgrade.into())
+    }
+}
+
+/// Returns the release among these that wrote the notes, which is the first with `RaftNode`.
+fn with_notes(releases: &[&'static str]) -> &'static str {
+    releases[position_of_notes(releases)]
+}
+
+/// Returns the later releases, which wrote a tally.
+fn with_tally(releases: &'static [&'static str]) -> &'static [&'static str] {
+    let later = &releases[position_of_notes(releases) + 1..];
+    assert!(!later.is_empty());
+    later
+}
+
+fn position_of_notes(releases: &[&str]) -> usize {
+    let position = releases.iter().position(|it| it.starts_with("929e5b1c"));
+    position.unwrap()
 }
 
 async fn start(archive: &Archive) -> Result<RaftNode<Notes>, NodeError> {
@@ -42,55 +81,53 @@ async fn start(archive: &Archive) -> Result<RaftNode<Notes>, NodeError> {
 
 #[test]
 fn released_raft_node_opens_with_all_data() {
-    for release in with_raft_node(RELEASES) {
-        run(async move {
-            let (archive, mut expected) = (Archive::unpack(release, "raft_node"), commands());
-            let snapshot = || std::fs::read(archive.path("1/state/current.snap")).unwrap();
-            let has = |text: &[u8]| snapshot().windows(text.len()).any(|it| it == text);
-            assert!(has(b"note 2") && !has(b"note 10"));
-            // The second start reads a snapshot that this release has taken of the deep state.
-            for _ in 0..2 {
-                let node = start(&archive).await.unwrap();
-                node.leader_changed(None).await.unwrap();
-                assert!(node.read(&()).await.unwrap() == expected);
-                let deep = node.write(&expected[EARLY + 2]).await;
-                assert!(matches!(deep, Err(RequestError::Invalid(_))), "{deep:?}");
-                for _ in 0..EARLY {
-                    let note = Note::Text("new note".into());
-                    assert_eq!(node.write(&note).await, Ok(expected.len() + 1));
-                    expected.push(note);
-                }
-                until(|| has(b"new note")).await;
-                node.shutdown().await.unwrap();
+    let release = with_notes(RELEASES);
+    run(async move {
+        let (archive, mut expected) = (Archive::unpack(release, "raft_node"), commands());
+        let snapshot = || std::fs::read(archive.path("1/state/current.snap")).unwrap();
+        let has = |text: &[u8]| snapshot().windows(text.len()).any(|it| it == text);
+        assert!(has(b"note 2") && !has(b"note 10"));
+        // The second start reads a snapshot that this release has taken of the deep state.
+        for _ in 0..2 {
+            let node = start(&archive).await.unwrap();
+            node.leader_changed(None).await.unwrap();
+            assert!(node.read(&()).await.unwrap() == expected);
+            let deep = node.write(&expected[EARLY + 2]).await;
+            assert!(matches!(deep, Err(RequestError::Invalid(_))), "{deep:?}");
+            for _ in 0..EARLY {
+                let note = Note::Text("new note".into());
+                assert_eq!(node.write(&note).await, Ok(expected.len() + 1));
+                expected.push(note);
             }
-            // The directory has gained a record of its types.
-            let config = NodeConfig::new(1, [(1, "127.0.0.1:0")], archive.path(1));
-            let error = RaftNode::<Numbers>::start(config).await.unwrap_err();
-            assert!(error.to_string().contains("would misread"), "{error}");
-        });
-    }
+            until(|| has(b"new note")).await;
+            node.shutdown().await.unwrap();
+        }
+        // The directory has gained a record of its types.
+        let config = NodeConfig::new(1, [(1, "127.0.0.1:0")], archive.path(1));
+        let error = RaftNode::<Numbers>::start(config).await.unwrap_err();
+        assert!(error.to_string().contains("would misread"), "{error}");
+    });
 }
-
-/// The archives of `create_tally.sh`, from builds with and without `single-term-leader`.
-const TALLIES: [[&str; 2]; 1] = [["snapshot-2", "snapshot-2-several-leaders"]];
 
 #[test]
 fn upgraded_raft_node_opens_and_its_backup_restores_in_any_build() {
-    let own = usize::from(!cfg!(feature = "single-term-leader"));
     let config = |directory| NodeConfig::new(1, [(1, "127.0.0.1:0")], directory);
     run(async move {
-        for builds in TALLIES {
-            let archive = Archive::unpack(builds[own], "tally");
+        for (own, other) in with_tally(RELEASES).iter().zip(with_tally(OTHER_BUILDS)) {
+            let archive = Archive::unpack(own, "tally");
             let snapshot = std::fs::read(archive.path("1/state/current.snap")).unwrap();
             assert!(snapshot.starts_with(b"AQRS\x02"));
             let earlier = RaftNode::<first::Tally>::start(config(archive.path(1))).await;
             assert!(earlier.unwrap_err().to_string().contains("has version 1"));
+            let signed = RaftNode::<SignedTally>::start(config(archive.path(1))).await;
+            let error = signed.unwrap_err().to_string();
+            assert!(error.contains("would misread"), "{error}");
             let node = RaftNode::<Tally>::start(config(archive.path(1)))
                 .await
                 .unwrap();
             assert_eq!(node.submit(&Command::Add(-3)).await, Ok(Reply::Sum(34)));
             assert_eq!(node.read(&Query::Additions).await, Ok(3));
-            for build in builds {
+            for build in [own, other] {
                 let archive = Archive::unpack(build, "tally");
                 let config = config(archive.path("new"));
                 RaftNode::<Tally>::restore(archive.path("backup"), &config)
@@ -105,16 +142,25 @@ fn upgraded_raft_node_opens_and_its_backup_restores_in_any_build() {
 
 #[test]
 fn raft_node_refuses_the_directory_and_the_snapshot_of_another_build() {
-    for release in with_raft_node(OTHER_BUILDS) {
-        run(async move {
-            let other = Archive::unpack(release, "raft_node");
-            let own = Archive::unpack(with_raft_node(RELEASES)[0], "raft_node");
-            let snapshot = "1/state/current.snap";
-            std::fs::copy(other.path(snapshot), own.path(snapshot)).unwrap();
-            for archive in [other, own] {
-                let refusal = async { start(&archive).await.unwrap_err().to_string() };
-                archive.assert_refused_as_other_build(refusal).await;
-            }
-        });
-    }
+    run(async {
+        let other = Archive::unpack(with_notes(OTHER_BUILDS), "raft_node");
+        let own = Archive::unpack(with_notes(RELEASES), "raft_node");
+        let snapshot = "1/state/current.snap";
+        std::fs::copy(other.path(snapshot), own.path(snapshot)).unwrap();
+        for archive in [other, own] {
+            let refusal = async { start(&archive).await.unwrap_err().to_string() };
+            archive.assert_refused_as_other_build(refusal).await;
+        }
+        for release in with_tally(OTHER_BUILDS) {
+            let archive = Archive::unpack(release, "tally");
+            let config = NodeConfig::new(1, [(1, "127.0.0.1:0")], archive.path(1));
+            let refusal = async {
+                RaftNode::<Tally>::start(config)
+                    .await
+                    .unwrap_err()
+                    .to_string()
+            };
+            archive.assert_refused_as_other_build(refusal).await;
+        }
+    });
 }

@@ -16,10 +16,10 @@ pub const CLUSTER: u128 = 0x6b76_6578;
 
 /// The releases, oldest first, as built with openraft's `single-term-leader`.
 const SINGLE_LEADER: &[&str] = &[
-    "caf9491", "09db6343", "05ccb487", "fe9ba310", "38c18224", "929e5b1c",
+    "caf9491", "09db6343", "05ccb487", "fe9ba310", "38c18224", "929e5b1c", "6c17852b",
 ];
 /// The releases as built without it.
-const SEVERAL_LEADERS: &[&str] = &["929e5b1c-several-leaders"];
+const SEVERAL_LEADERS: &[&str] = &["929e5b1c-several-leaders", "6c17852b-several-leaders"];
 
 const BUILDS: [&[&str]; 2] = match cfg!(feature = "single-term-leader") {
     true => [SINGLE_LEADER, SEVERAL_LEADERS],
