@@ -3,7 +3,7 @@
 use aqueduct_proto::crypto::PeerKey;
 
 use super::protocol::{
-    BACKUP, LEADER, MEMBERS, READ, READ_INDEX, RENEW, REPORT, STATUS, WATCH, WRITE,
+    BACKUP, LEADER, MEMBER_STATE, MEMBERS, READ, READ_INDEX, RENEW, REPORT, STATUS, WATCH, WRITE,
 };
 
 /// The roles of the keys that a node's secure endpoint trusts.
@@ -70,7 +70,7 @@ impl Role {
         match method {
             READ | READ_INDEX | WATCH | STATUS | REPORT | LEADER => Some(Role::Reader),
             WRITE | RENEW => Some(Role::Writer),
-            MEMBERS | BACKUP => Some(Role::Admin),
+            MEMBERS | MEMBER_STATE | BACKUP => Some(Role::Admin),
             _ => None,
         }
     }

@@ -3,6 +3,7 @@
 mod addresses;
 mod backup;
 mod connections;
+mod founding;
 mod lease;
 mod members;
 mod probe;
@@ -113,6 +114,14 @@ pub enum KvError {
     #[error("a node sent an invalid response")]
     #[doc(alias = "InvalidResponse")]
     Nonsense,
+    /// The cluster that the client has used does not answer, and another one does, which was created,
+    /// restored or recovered separately. The call was not applied. A new client would use that
+    /// cluster, which may lack writes that this client has seen.
+    #[error("another cluster answers at {address}; the one that this client has used does not")]
+    OtherFounding {
+        /// The address of one of the other cluster's nodes.
+        address: String,
+    },
 }
 
 /// The result of [`KvClient::write_once`].
@@ -135,17 +144,16 @@ pub enum WriteOnce {
 ///
 /// # Addresses
 ///
-/// The nodes that you list define the client's cluster, so list only nodes of one cluster. The
-/// client also uses the addresses that the members have stored, but only if the node there has the
-/// same founding ID, which a cluster gets when it is created. It follows a restore or recovery at
-/// the listed nodes. It learns the stored addresses only over time, so list several nodes for a
-/// failover.
+/// List only nodes of one cluster. The client stays with the cluster that first answers it, which it
+/// knows by the founding ID that a cluster gets when it is created, restored or recovered. If only
+/// another one answers later, even at a listed address, calls fail with [`KvError::OtherFounding`].
+/// The client also uses the addresses that the members have stored. It learns those only over time, so
+/// list several nodes for a failover.
 ///
 /// The stored addresses may not work from the client's host, as with published container ports or a
 /// load balancer. The client then finds the leader among the listed nodes. If it has not within
 /// 100 ms or eight round trips, a follower forwards its writes, renewals and membership changes,
-/// which adds a round trip between the nodes. The client looks for the leader again every 10 s. A
-/// follower of release 0.1.4 does not forward.
+/// which adds a round trip between the nodes. The client looks for the leader again every 10 s.
 ///
 /// # Overload
 ///

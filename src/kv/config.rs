@@ -97,7 +97,7 @@ pub enum NodeError {
     /// Raft failed to start or has stopped.
     #[error("raft: {0}")]
     Raft(String),
-    /// The node has stopped because its data does not match what the cluster has recorded for it.
+    /// The node's data does not match what the cluster has recorded for it. A restart does not end that.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The log is missing, or does not belong to the state next to it. Replace the member.
@@ -119,6 +119,7 @@ impl NodeError {
     pub(super) fn of_start(error: StartError) -> Self {
         match error {
             StartError::Gap { applied, purged } => NodeError::Gap { applied, purged },
+            StartError::Refused(refusal) => NodeError::Refused(refusal),
             StartError::Profile(why) | StartError::Failed(why) => NodeError::Raft(why),
         }
     }

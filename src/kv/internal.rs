@@ -1,16 +1,34 @@
 //! Items for the other crates of this project. They are not part of the public API.
 
+pub use aqueduct_raft::internal::{Contact, MemberState};
+
 pub use crate::answer::Change;
 pub use crate::clock::{ExpiryId, LeaseClock, NotHeld, Renewal};
 pub use crate::lease::LeaseView;
 pub use crate::snapshot::{read_snapshot, write_snapshot};
 pub use crate::state::Applied;
-use crate::{KvClient, NodeConfig};
+use crate::{KvClient, KvError, NodeConfig, NodeStatus};
 
 /// Returns a node's reason for not serving the client's latest call that ended in
-/// [`KvError::Unknown`](crate::KvError::Unknown), if a node gave one.
+/// [`KvError::Unknown`], if a node gave one.
 pub fn last_refusal(client: &KvClient) -> Option<String> {
     client.last_refusal()
+}
+
+/// Returns the status of a node that has applied everything committed so far.
+///
+/// # Cancel safety
+/// This function is cancel safe.
+pub async fn current_status(client: &KvClient) -> Result<NodeStatus, KvError> {
+    client.current_status().await
+}
+
+/// Lets the leader contact a member. Returns `None` for a node that is no member.
+///
+/// # Cancel safety
+/// This function is cancel safe.
+pub async fn member_state(client: &KvClient, id: u64) -> Result<Option<MemberState>, KvError> {
+    client.member_state(id).await
 }
 
 /// Sets the number of connections at which the node refuses clients, for tests.

@@ -108,9 +108,9 @@ impl KvNode {
 
     /// Creates a cluster of these nodes. Call it on one node.
     ///
-    /// It has no effect if this node or another reachable one belongs to a cluster. If some nodes
-    /// are not running yet, it returns after 1 s and continues in the background, as
-    /// [`RaftNet::initialize`] describes.
+    /// The cluster is created once every node has reported that it has no data, so this has no effect
+    /// if one of them belongs to a cluster. If some nodes are not running yet, it returns after 1 s
+    /// and continues in the background. [`NodeReport::problems`] lists them.
     ///
     /// # Errors
     /// [`NodeError::Raft`] or [`NodeError::Refused`].
@@ -186,7 +186,6 @@ impl KvNode {
     /// # Cancel safety
     /// An election that has started continues.
     pub async fn hand_over(&self) -> Option<u64> {
-        let _writes_wait = self.shared.writes.write().await;
         self.shared.local.hand_over().await
     }
 
@@ -285,7 +284,6 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         store,
         proposer: Proposer::start(local.raft.clone()),
         local,
-        writes: tokio::sync::RwLock::new(()),
     });
     let serving = serve(Arc::clone(&shared), service, listener, config.connections);
     tasks.spawn(serving);

@@ -32,8 +32,11 @@ pub(super) const LEADER: u16 = 0x0207;
 pub(super) const REPORT: u16 = 0x0208;
 /// Takes a [`Consistency`], and streams the bytes of a backup file.
 pub(super) const BACKUP: u16 = 0x0209;
-/// Added to [`WRITE`], [`RENEW`] or [`MEMBERS`], it asks a follower to pass the request to its leader.
-/// The leader gets the plain method, so no request is forwarded twice.
+/// Takes a node ID, and returns an [`Outcome`] of that member's state, if it is one. Only the leader
+/// serves it.
+pub(super) const MEMBER_STATE: u16 = 0x020a;
+/// Added to [`WRITE`], [`RENEW`], [`MEMBERS`] or [`MEMBER_STATE`], it asks a follower to pass the
+/// request to its leader. The leader gets the plain method, so no request is forwarded twice.
 pub(super) const FORWARD: u16 = 0x0080;
 /// The status code for refusing a backup because the caller is not an administrator.
 pub(super) const NOT_ADMINISTRATOR: u16 = 257;
@@ -89,8 +92,8 @@ pub(super) struct Written {
 /// The consistency level of a read.
 ///
 /// Any node serves reads, unless its Raft has stopped. One that knows that it is no member refuses
-/// `Sequential` and `Eventual` reads, but can still be backed up. A removed node may never learn of
-/// its removal, so stop it.
+/// `Sequential` and `Eventual` reads, but can still be backed up. A node that missed its removal
+/// learns of it from the first member that it reaches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Consistency {
     /// Sees every write that completed before the read began. Needs a majority.
@@ -185,8 +188,9 @@ pub struct NodeReport {
     pub is_serving: bool,
     /// Why the node has stopped, if it has.
     pub failure: Option<String>,
-    /// The members to which this node cannot replicate. A follower that has a leader reports only
-    /// itself, if it cannot store a snapshot.
+    /// The members to which this node cannot replicate. A node that is creating the cluster
+    /// reports those that have not answered. A node reports itself if it was removed or cannot store a
+    /// snapshot, and a follower that has a leader reports nothing else.
     pub problems: Vec<PeerProblem>,
     /// The size of all records, as counted for [`Limits::store_bytes`](super::Limits::store_bytes).
     pub state_bytes: u64,

@@ -22,8 +22,8 @@ use super::clock::{ExpiryId, NotHeld, Renewal};
 use super::command::Request;
 use super::machine::{KvStore, KvTypes};
 use super::protocol::{
-    BACKUP, FORWARD, LEADER, MEMBERS, NOT_ADMINISTRATOR, Outcome, READ, READ_INDEX, RENEW, REPORT,
-    REQUEST_BYTES_MAX, Renew, STATUS, WATCH, WRITE, WriteOutcome, Written,
+    BACKUP, FORWARD, LEADER, MEMBER_STATE, MEMBERS, NOT_ADMINISTRATOR, Outcome, READ, READ_INDEX,
+    RENEW, REPORT, REQUEST_BYTES_MAX, Renew, STATUS, WATCH, WRITE, WriteOutcome, Written,
 };
 use super::shared::NodeShared;
 
@@ -66,7 +66,7 @@ impl Service for KvService {
         if RaftService::<KvTypes>::handles(cx.method) {
             return self.raft.call(cx, body).await;
         }
-        let may_forward = matches!(cx.method ^ FORWARD, WRITE | RENEW | MEMBERS);
+        let may_forward = matches!(cx.method ^ FORWARD, WRITE | RENEW | MEMBERS | MEMBER_STATE);
         let method = if may_forward {
             cx.method ^ FORWARD
         } else {
@@ -146,6 +146,10 @@ impl KvService {
                 let changed = self.node.local.change_members(decode(body)?, timeout).await;
                 encode(&changed.map_or_else(Outcome::from, Outcome::Done))
             }
+            MEMBER_STATE => {
+                let state = self.node.local.member_state(decode(body)?, timeout).await;
+                encode(&state.map_or_else(Outcome::from, Outcome::Done))
+            }
             LEADER => encode(&self.leader(decode(body)?).await),
             _ => Err(unknown_method()),
         }
@@ -163,10 +167,9 @@ impl KvService {
             let answer = Answer::Refused(refusal);
             return Outcome::Done(Written { index: 0, answer });
         }
-        drop(self.node.writes.read().await);
-        match self.refuse() {
-            Some(refused) => refused,
-            None => self.node.proposer.execute(request).await,
+        match self.node.local.may_propose().await {
+            Err(unserved) => unserved.into(),
+            Ok(()) => self.node.proposer.execute(request).await,
         }
     }
 

@@ -2,7 +2,6 @@
 
 use aqueduct_raft::internal::{Leadership, LocalNode, LocalStore};
 use openraft::ServerState;
-use tokio::sync::RwLock;
 
 use super::access::Access;
 use super::config::NodeError;
@@ -16,9 +15,6 @@ pub(super) struct NodeShared {
     pub(super) store: KvStore,
     pub(super) proposer: Proposer,
     pub(super) local: LocalNode<KvTypes>,
-    /// Locked exclusively during a leadership transfer, which holds back new writes so that the
-    /// next leader can catch up.
-    pub(super) writes: RwLock<()>,
 }
 
 impl NodeShared {
@@ -57,26 +53,16 @@ impl NodeShared {
         let status = self.status();
         let last_log = self.local.raft.data_metrics().borrow().last_log;
         let is_partitioned = *self.local.is_partitioned.borrow();
-        let problems = status.nodes.iter().filter_map(|(id, _)| {
-            let health = self.local.current_health(*id)?;
-            Some(PeerProblem {
-                id: *id,
-                is_refused: health.is_refused,
-                text: health.problem?,
-            })
-        });
-        let (id, is_refused) = (self.local.id, false);
-        let own = self.local.net.snapshot_problem();
-        let own = own.map(|text| PeerProblem {
-            id,
-            is_refused,
-            text,
+        let problems = self.local.problems().into_iter().map(|it| PeerProblem {
+            id: it.id,
+            is_refused: it.is_refused,
+            text: it.text,
         });
         let (leases, sessions) = self
             .store
             .read(|it| (it.parts().0.lease_count(), it.session_count()));
         NodeReport {
-            problems: problems.chain(own).collect(),
+            problems: problems.collect(),
             last_log_term: last_log.map_or(0, |id| id.leader_id.term),
             founding_id: self.local.net.founding_id(),
             is_serving: !is_partitioned && status.leader.is_some() && status.has_quorum,

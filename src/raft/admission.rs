@@ -194,8 +194,9 @@ pub(crate) fn merge_peer_ledger(me: &mut IdentityRecord, peer: &IdentityRecord) 
                 (ledger.readmitted_at, ledger.is_stale) = (record.readmitted_at, false);
             }
         }
-        let foundings = [ledger.founding.take(), theirs.founding.clone()];
-        ledger.founding = foundings.into_iter().flatten().min();
+        // Of two IDs of one cluster, the later one was chosen by a leader that had not heard of the
+        // first. Clients know the later one, so a first leader that returns must not change it.
+        ledger.founding = ledger.founding.take().max(theirs.founding.clone());
         ledger.predecessor = ledger.predecessor.or(theirs.predecessor);
     }
     // The two nodes may disagree on when the peer's ID was last readmitted. Keep the later value

@@ -72,6 +72,7 @@ impl Gate {
             activity: Activity::Leaderless,
             started_at: unix_millis(),
         };
+        let refusal = log.refusal().filter(|it| !it.cause.ends_with_readmission());
         Ok(Gate {
             log,
             format_id,
@@ -82,7 +83,7 @@ impl Gate {
                 exempt: BTreeMap::new(),
             }),
             changed: Notify::new(),
-            refusal: watch::Sender::new(None),
+            refusal: watch::Sender::new(refusal),
         })
     }
 
@@ -158,9 +159,13 @@ impl Gate {
             decision = decide(identity, theirs);
             match decision {
                 Decision::Admit => merge_peer_ledger(identity, theirs),
-                // Record permanently that this node's data directory is outdated. After this node
-                // restarts, there may be no peer left that can prove it.
-                Decision::Stop(RefusalCause::Stale | RefusalCause::OriginalIsRunning) => {
+                // Record that this node's data directory is outdated. After this node restarts,
+                // there may be no peer left that can prove it.
+                Decision::Stop(cause)
+                    if identity.is_established()
+                        && (cause.ends_with_readmission()
+                            || cause == RefusalCause::OriginalIsRunning) =>
+                {
                     identity.ledger.is_stale = true;
                 }
                 Decision::Stop(_) | Decision::Reject(_) => {}
@@ -214,11 +219,43 @@ impl Gate {
         })
     }
 
+    /// Refuses this node's data, and stores that unless the directory is empty. The first cause counts.
     pub(crate) fn stop(&self, cause: RefusalCause, peer: &[u8]) {
-        let peer = (self.format_id)(peer);
-        self.refusal.send_modify(|refusal| {
-            refusal.get_or_insert(Refusal { cause, peer });
+        let (peer, has_data) = (
+            (self.format_id)(peer),
+            self.read(IdentityRecord::is_established),
+        );
+        self.refusal.send_if_modified(|known| {
+            let is_first = known.is_none();
+            let refusal = known.get_or_insert(Refusal { cause, peer });
+            if is_first && has_data {
+                // The write is queued now, and `flush` waits for it.
+                drop(self.log.save_refusal(refusal));
+            }
+            is_first
         });
+    }
+
+    /// Waits until the ledger and the refusal are on disk, or the log has failed.
+    pub(crate) async fn flush(&self) {
+        let saving = self.log.save(&self.current().identity.ledger);
+        let _ = saving.await;
+    }
+
+    /// Returns whether this node's data is refused, or was and has not been readmitted since.
+    pub(crate) fn is_refused(&self) -> bool {
+        let is_stale = self.lock().identity.ledger.is_stale;
+        is_stale || self.refusal.borrow().is_some()
+    }
+
+    /// Repeats the refusal of an outdated directory. This is for the only voter, which meets no peer.
+    pub(crate) fn stop_if_stale(&self) {
+        let (is_stale, name) = self.read(|it| (it.ledger.is_stale, it.name.clone()));
+        match self.log.refusal() {
+            _ if !is_stale => {}
+            Some(refusal) => _ = self.refusal.send_replace(Some(refusal)),
+            None => self.stop(RefusalCause::Stale, &name),
+        }
     }
 
     /// Refuses every node that uses the node ID `name`, until that ID is readmitted.

@@ -14,10 +14,10 @@ pub use crate::durable::{
 };
 pub use crate::leader_mode::check_applied;
 pub use crate::local::{
-    BasicTypes, Closing, Failure, Leadership, LocalConfig, LocalNode, LocalStore, Members,
-    SnapshotInterval, StartError, Term, Unserved,
+    BasicTypes, Closing, Failure, Leadership, LocalConfig, LocalNode, LocalStore, MemberState,
+    Members, Problem, SnapshotInterval, StartError, Term, Unserved,
 };
-pub use crate::net::{Errand, Link};
+pub use crate::net::{Contact, Errand, Link};
 pub use crate::node::{apply_proposals, recode_backup, recode_snapshot, start_on};
 pub use crate::private::{make_private, private_file};
 pub use crate::restore::{

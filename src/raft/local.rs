@@ -3,7 +3,9 @@
 mod forward;
 mod members;
 mod partition;
+mod problems;
 mod purge;
+mod removal;
 mod start;
 mod stop;
 mod term;
@@ -14,12 +16,13 @@ use std::time::Duration;
 
 use openraft::impls::OneshotResponder;
 use openraft::storage::RaftStateMachine;
-use openraft::{BasicNode, Membership, Raft, RaftTypeConfig, ServerState, TokioRuntime};
+use openraft::{BasicNode, LogId, Membership, Raft, RaftTypeConfig, ServerState, TokioRuntime};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{RwLock, Semaphore, watch};
 
-pub use self::members::Members;
 pub(crate) use self::members::{ADDR_BYTES_MAX, MEMBERS_MAX};
+pub use self::members::{MemberState, Members};
+pub use self::problems::Problem;
 pub use self::purge::SnapshotInterval;
 pub use self::start::{LocalConfig, StartError};
 pub use self::stop::{Closing, Failure};
@@ -27,7 +30,7 @@ pub use self::term::Term;
 pub use self::unserved::{Leader, Unserved};
 use crate::durable::DiskFailure;
 use crate::log::RedbLog;
-use crate::net::{PeerHealth, RaftNet};
+use crate::net::RaftNet;
 use crate::reads::ReadBatcher;
 use crate::snapshots::SnapshotDir;
 
@@ -78,6 +81,10 @@ pub struct LocalNode<C: BasicTypes> {
     /// True while the node is partitioned. The cluster may then commit entries that this node
     /// misses.
     pub is_partitioned: watch::Receiver<bool>,
+    /// The entry of the latest committed membership that, according to a member, lacks this node.
+    removal: watch::Receiver<Option<LogId<u64>>>,
+    /// Locked exclusively during a transfer of the leadership, so that the successor can catch up.
+    proposals: Arc<RwLock<()>>,
     /// A single permit that serializes membership changes.
     changes: Arc<Semaphore>,
     /// The failures of the log and of the state's files.
@@ -103,15 +110,32 @@ impl<C: BasicTypes> LocalNode<C> {
         metrics.membership_config.membership().clone()
     }
 
-    /// Returns whether the latest membership that this node knows includes it.
-    pub fn is_member(&self) -> bool {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow();
-        metrics
+    /// Returns whether the latest membership that this node knows of includes it.
+    fn is_member(&self) -> bool {
+        let members = self
+            .raft
+            .server_metrics()
+            .borrow()
             .membership_config
-            .membership()
-            .get_node(&self.id)
-            .is_some()
+            .clone();
+        members.membership().get_node(&self.id).is_some() && !self.was_removed()
+    }
+
+    /// Fails unless this node may answer from its own state, without asking a leader.
+    ///
+    /// # Errors
+    /// Why its state would stay empty or stale.
+    pub fn check_local_read(&self) -> Result<(), String> {
+        let id = self.id;
+        if self.net.is_refused() {
+            Err(format!("the data of node {id} was refused"))
+        } else if !self.is_member() {
+            Err(format!(
+                "node {id} is not a member; it was removed, or has not joined yet"
+            ))
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the last leader that this node has heard of.
@@ -132,14 +156,6 @@ impl<C: BasicTypes> LocalNode<C> {
     pub fn reachable_leader(&self) -> Option<Leader> {
         let leader = Leader::of(&self.raft.server_metrics().borrow());
         leader.filter(|_| !*self.is_partitioned.borrow())
-    }
-
-    /// Returns the status of the connections to a peer, unless it is outdated. That is the case on
-    /// a follower that has a leader and on a stopped node, because they contact no other node.
-    pub fn current_health(&self, id: u64) -> Option<PeerHealth> {
-        let is_following = self.reachable_leader().is_some_and(|it| it.id != self.id);
-        let is_outdated = is_following || self.has_stopped();
-        self.net.peer_health(&id).filter(|_| !is_outdated)
     }
 
     /// Fails unless this node is the leader and has a quorum.

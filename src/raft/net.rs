@@ -11,6 +11,7 @@ mod connection;
 mod failure;
 mod health;
 mod initialize;
+mod inquiry;
 mod late_votes;
 mod leadership_transfer;
 mod link;
@@ -28,6 +29,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::{BasicNode, LogId, Raft, RaftNetworkFactory, RaftTypeConfig};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::task::JoinSet;
@@ -35,6 +37,7 @@ use tokio::task::JoinSet;
 pub use self::client::RaftPeer;
 use self::connection::Target;
 pub use self::health::{ClassHealth, PeerHealth};
+pub use self::inquiry::Contact;
 use self::late_votes::VoteTally;
 pub use self::link::{Errand, Link};
 use self::peer::Peer;
@@ -246,6 +249,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
             raft: Mutex::default(),
             tally: Mutex::new(None),
             addresses: Mutex::new(BTreeMap::new()),
+            awaited: Mutex::default(),
             guard: Mutex::new(QuorumGuard::new(self.settings.election_max)),
             quorum: Mutex::new(None),
             peers: Mutex::new(BTreeMap::new()),
@@ -382,6 +386,8 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     peers: Mutex<BTreeMap<C::NodeId, Arc<Peer>>>,
     /// Addresses that take precedence over those in the membership.
     addresses: Mutex<BTreeMap<C::NodeId, String>>,
+    /// The nodes that must answer before this one creates the cluster.
+    awaited: Mutex<Vec<C::NodeId>>,
     /// Checks each peer's data directory against this node's records. It is `Some` if the network
     /// was built with a log.
     identifier: Option<Arc<Identifier>>,
@@ -517,10 +523,10 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     }
 
     /// Returns false on a leader that has lost its quorum, which should reject reads and writes at
-    /// once.
+    /// once. So should a node whose data is [refused](RaftNet::refused).
     pub fn has_quorum(&self) -> bool {
         self.shared.may_send();
-        lock(&self.shared.guard).has_quorum()
+        !self.is_refused() && lock(&self.shared.guard).has_quorum()
     }
 
     /// Returns the time that this node adds to its profile's quorum timeout, because it has
@@ -611,13 +617,30 @@ impl<C: RaftTypeConfig> Shared<C> {
             return peer.clone();
         }
         let node = PeerIdentity::of(self.me.cluster, id);
+        // If the ID cannot be encoded, expect an ID that no node has, so that every peer refuses.
+        let target = self.target(
+            addr,
+            node.map_or_else(|_| vec![0xff; 64].into(), |it| it.node),
+        );
+        let seed = self.settings.seed ^ u64::from(crc32c::crc32c(&target.hello.expect_node));
+        let peer = Peer::new(
+            target,
+            self.latency.clone(),
+            seed,
+            self.settings.append_bytes_max,
+        );
+        let peer = Arc::new(peer);
+        peers.insert(id.clone(), peer.clone());
+        peer
+    }
+
+    /// Returns the settings for connecting to a node. An empty `expect_node` accepts any.
+    fn target(&self, addr: &str, expect_node: Bytes) -> Target {
         let hello = Hello {
-            // If the ID cannot be encoded, expect an ID that no node has, so that every peer
-            // refuses.
-            expect_node: node.map_or_else(|_| vec![0xff; 64].into(), |node| node.node),
+            expect_node,
             ..self.hello()
         };
-        let target = Target {
+        Target {
             endpoint: self.endpoint.clone(),
             addr: addr.to_owned(),
             hello,
@@ -632,17 +655,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             program: self.settings.program.clone(),
             problem: Arc::default(),
             last_resolved: Arc::default(),
-        };
-        let seed = self.settings.seed ^ u64::from(crc32c::crc32c(&target.hello.expect_node));
-        let peer = Peer::new(
-            target,
-            self.latency.clone(),
-            seed,
-            self.settings.append_bytes_max,
-        );
-        let peer = Arc::new(peer);
-        peers.insert(id.clone(), peer.clone());
-        peer
+        }
     }
 }
 

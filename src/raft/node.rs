@@ -114,10 +114,10 @@ pub struct RaftNode<S> {
 impl<S: StateMachine> RaftNode<S> {
     /// Starts a node with the state in its directory. It does not wait for the other members.
     ///
-    /// The member with the lowest ID creates the cluster once all members have started, or after
-    /// 8 s if a majority has. Later starts need only a majority. The call waits up to 5 s each for
+    /// The member with the lowest ID creates the cluster once all members have started; see
+    /// [`NodeStatus::waiting_for`]. Later starts need only a majority. The call waits up to 5 s each for
     /// the port and the directory, which a dropped node releases a moment later. It fails if the
-    /// log or the snapshot is corrupt or has been lost.
+    /// log or the snapshot is corrupt or has been lost, or if the data has been refused.
     ///
     /// # Errors
     /// See [`NodeError`].
@@ -165,8 +165,7 @@ impl<S: StateMachine> RaftNode<S> {
     /// Reads a state that includes every write that completed before the call. Call it on any member.
     ///
     /// # Errors
-    /// [`RequestError::Unavailable`], [`RequestError::NotUpgraded`] or [`RequestError::Stopped`], or
-    /// [`RequestError::NotLeader`] while the leader runs a release that serves no follower's read.
+    /// [`RequestError::Unavailable`], [`RequestError::NotUpgraded`] or [`RequestError::Stopped`].
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -225,7 +224,8 @@ impl<S: StateMachine> RaftNode<S> {
     }
 
     /// Sets the voters, which must be members already, and removes all other voters from the cluster.
-    /// Call it on the leader, and then stop the removed nodes.
+    /// Call it on the leader. A removed node keeps running, but serves no reads once it has reached a
+    /// member.
     ///
     /// # Errors
     /// [`RequestError::Invalid`] if the change would leave no reachable majority. Repeat a change after
@@ -265,7 +265,8 @@ impl<S: StateMachine> RaftNode<S> {
     }
 
     /// Changes a member's address. Restart that member at the new address, and then call this on
-    /// the leader. In the other order, a leader that moves is unreachable for its followers meanwhile.
+    /// the leader. In the other order, the member gets no entries until it has moved, and a leader
+    /// hands over to another voter.
     ///
     /// Move one node at a time. A cluster cannot follow a majority that moves at once, so use host
     /// names if that can happen.

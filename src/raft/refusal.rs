@@ -2,8 +2,11 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 /// What is wrong with a node's data.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+// A log stores the position of the variant, so new ones go last.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RefusalCause {
     /// The cluster knows this node ID with a different data directory.
@@ -24,6 +27,14 @@ pub enum RefusalCause {
     Diverged,
     /// Another node is creating the cluster with other members.
     Contradicted,
+}
+
+impl RefusalCause {
+    /// Returns whether the data is an earlier state of the cluster's own history. The node may then
+    /// catch up once its ID is readmitted. Any other data can only be recovered as a new cluster.
+    pub(crate) fn ends_with_readmission(self) -> bool {
+        matches!(self, Self::Replaced | Self::Stale)
+    }
 }
 
 impl fmt::Display for RefusalCause {
@@ -51,7 +62,7 @@ impl fmt::Display for RefusalCause {
 }
 
 /// The reason why this node was stopped. See [`RaftNet::refused`](crate::RaftNet::refused).
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[error("this node was refused on contact with node {peer}: {cause}")]
 #[non_exhaustive]
 pub struct Refusal {
@@ -59,4 +70,30 @@ pub struct Refusal {
     pub cause: RefusalCause,
     /// The ID of the node whose records revealed the problem.
     pub peer: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// These are the bytes that follow the checksum in a log's `refusal` record of version 1.
+    #[test]
+    fn stored_refusals_keep_their_meaning() {
+        use RefusalCause::*;
+        let causes = [
+            Replaced,
+            Stale,
+            Foreign,
+            Refounded,
+            Superseded,
+            OriginalIsRunning,
+            RestoredTwice,
+            Diverged,
+        ];
+        for (number, cause) in (0..).zip(causes) {
+            let peer = "3".to_owned();
+            let decoded = postcard::from_bytes(&[1, number, 1, b'3']);
+            assert_eq!(decoded, Ok((1_u16, Refusal { cause, peer })));
+        }
+    }
 }

@@ -19,7 +19,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
-use openraft::{Raft, RaftLogId, RaftTypeConfig, Vote};
+use openraft::{LogId, Raft, RaftLogId, RaftTypeConfig, Vote};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::sync::Semaphore;
@@ -35,7 +35,7 @@ use super::settings::Settings;
 use super::wire::has_inconsistent_entries;
 use super::wire::{
     APPEND, APPEND_AHEAD, CAMPAIGN, Fault, FaultKind, Header, IDENTIFY, INSTALL_CHUNK, PRE_VOTE,
-    RESERVE, SCHEMA, SNAPSHOT, VOTE, encode_response, wire_version,
+    REMOVAL, RESERVE, SCHEMA, SNAPSHOT, VOTE, encode_response, wire_version,
 };
 
 /// The limit on concurrent requests larger than 64 KiB. Further large requests wait, and each
@@ -289,6 +289,19 @@ where
             .and_then(|it| it.reserve(&peer.node, voters).err()))
     }
 
+    /// Returns the entry of the committed membership, if that lacks the sender.
+    async fn removal(&self, peer: &Hello, body: Bytes) -> Result<Option<LogId<C::NodeId>>, Fault> {
+        let (group, ()) = self.admitted_request(peer, body)?;
+        let sender = Postcard.decode::<C::NodeId>(&peer.node);
+        let sender = sender.map_err(|error| Fault::new(FaultKind::Malformed, error))?;
+        let removal = group.raft.with_raft_state(move |state| {
+            let members = state.membership_state.committed();
+            let entry = members.log_id().clone();
+            entry.filter(|_| members.membership().get_node(&sender).is_none())
+        });
+        removal.await.map_err(fatal)
+    }
+
     /// Starts one or two elections, if the sender is still this node's leader.
     async fn campaign(&self, peer: &Hello, body: Bytes) -> Result<(), Fault> {
         let (group, (vote, rounds)) =
@@ -366,6 +379,7 @@ where
             PRE_VOTE => encode_response(&self.pre_vote(peer, self.read_body(body).await?).await),
             IDENTIFY => encode_response(&self.identify(peer, self.read_body(body).await?).await),
             RESERVE => encode_response(&self.reserve(peer, self.read_body(body).await?)),
+            REMOVAL => encode_response(&self.removal(peer, self.read_body(body).await?).await),
             CAMPAIGN => encode_response(&self.campaign(peer, self.read_body(body).await?).await),
             INSTALL_CHUNK => {
                 encode_response(&self.install_chunk(peer, self.read_body(body).await?).await)

@@ -35,5 +35,5 @@ pub(crate) trait Program: Debug + Send + Sync + RefUnwindSafe {
     fn schema(&self) -> Bytes;
 
     /// Checks a peer's schema, which is `None` if its release has none.
-    fn check_peer(&self, theirs: Option<&Schema>) -> Result<(), String>;
+    fn check_peer(&self, theirs: &Schema) -> Result<(), String>;
 }

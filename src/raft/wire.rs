@@ -41,6 +41,9 @@ pub(crate) const SCHEMA: u16 = 0x010c;
 /// The bit of HELLO's `features` with which a node announces [`SCHEMA`].
 pub(crate) const SCHEMA_FEATURE: u32 = 4;
 
+/// The method with which a node asks whether it has been removed.
+pub(crate) const REMOVAL: u16 = 0x010d;
+
 /// The message version for openraft 0.9.
 const WIRE_0_9: u16 = 0x0009;
 /// The version bit for openraft's `single-term-leader` feature, which changes leader IDs.

@@ -35,7 +35,7 @@ prints dir/b kv list dir/ --keys
 eventually has 3 color
 refuses '*node 3 is running and healthy*' kv replace-member 3
 refuses '*node 3 is running; stop it first*' local_kv recover --id 3 --data n3
-refuses '*is node 2, not node 4*' kv add-learner 4 "$(at 2)"
+refuses '*of node 2, not of node 4*' kv add-learner 4 "$(at 2)"
 [[ $(kv status --json) != *'"id":4'* ]] || fail "node 4 was added"
 prints '*"healthy":true* 200' http /health
 prints '*aqueduct_kv_records 3*# EOF* 200' http /metrics

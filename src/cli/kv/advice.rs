@@ -12,15 +12,19 @@ pub(crate) fn explain(error: &NodeError, directory: &Directory) -> String {
     let (id, data) = (directory.id, directory.data.display());
     let replace = format!(
         "move {data} away, run `kv replace-member {id}`, and start this node again when that \
-         says it is added. If a majority has lost its data, see `kv recover --help`"
+         says it is added. Keep the old directory until then. If a majority has lost its data, \
+         see `kv recover --help`"
     );
     let right_one_or_replace =
         format!("Start it with its current directory if that still exists. Otherwise {replace}");
+    let keep = format!(
+        "Keep {data}: it may hold the only copy of some writes. To continue from its data, stop \
+         all nodes, and run `kv recover --id {id} --data {data}`"
+    );
     let advice = match error {
         NodeError::Refused(refusal) => match refusal.cause {
             RefusalCause::Refounded => format!(
-                "If node {0} has the data that you want, stop all nodes, run `kv recover` on its directory, and start the others empty. \
-                 Otherwise move the directory of node {0} away, and start all nodes again",
+                "Node {} has the original data. To continue from that, stop all nodes, and run `kv recover` on its directory. {keep}",
                 refusal.peer
             ),
             RefusalCause::Contradicted => format!(
@@ -32,16 +36,17 @@ pub(crate) fn explain(error: &NodeError, directory: &Directory) -> String {
                 "If node {id} runs elsewhere now, leave this one stopped. {right_one_or_replace}"
             ),
             RefusalCause::Superseded | RefusalCause::RestoredTwice => format!(
-                "To join the new cluster, move {data} away and start this node again. \
-                 Keep that directory: it may hold writes that the new cluster lacks. \
+                "{keep}. To join the new cluster instead, move {data} away and start this node again without --join. \
                  If this node is not a member there, add it with `kv add-learner {id} ADDRESS`"
             ),
             RefusalCause::OriginalIsRunning => format!(
                 "To use restored data, stop the original cluster and repeat the restore or recovery. To rejoin the original instead, {replace}"
             ),
-            RefusalCause::Diverged => format!(
-                "Keep {data}: it may hold the only copy of some writes, which `kv recover` can restore. To rejoin without them, {replace}"
+            RefusalCause::Foreign => format!(
+                "{keep}. To join the running cluster instead, start this node with the directory that belongs to that. \
+                 If there is none, {replace}"
             ),
+            RefusalCause::Diverged => format!("{keep}. To rejoin without them, {replace}"),
             _ => right_one_or_replace,
         },
         NodeError::Log(OpenError::WrongNode { got, .. }) => {

@@ -47,7 +47,7 @@ async fn check_key(key: &str, nodes: &Nodes, out: Output) -> Done {
     let (client, start) = (nodes.without_session()?, Instant::now());
     let (prefix, mut has_warned) = (format!("chain/{name}/live/"), false);
     while find_replica(&client, &prefix, |_| true).await?.is_some() {
-        if start.elapsed().as_secs() >= nodes.timeout {
+        if start.elapsed() >= nodes.timeout() {
             return Err(format!(
                 "chain {name} is running, and changing this key can stop it. Stop its replicas \
                  and let their leases end, or use --force"

@@ -36,17 +36,24 @@ pub(crate) struct Nodes {
         default_value = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
     )]
     pub(crate) nodes: Vec<String>,
-    /// Seconds to keep retrying a request
-    #[arg(long, default_value_t = 10)]
-    pub(crate) timeout: u64,
+    /// Seconds to keep retrying a request [default: 10]
+    ///
+    /// A command that changes the membership ends within this time. By default, `add-learner` and
+    /// `replace-member` wait for up to 600 s.
+    #[arg(long)]
+    pub(crate) timeout: Option<u64>,
     #[command(flatten)]
     pub(crate) keys: ClientKeys,
 }
 
 impl Nodes {
+    pub(crate) fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout.unwrap_or(10))
+    }
+
     fn config(&self) -> Result<ClientConfig, String> {
         let mut config = ClientConfig::new(CLUSTER);
-        config.timeout = Duration::from_secs(self.timeout);
+        config.timeout = self.timeout();
         config.transport = self.keys.config().map_err(|error| error.to_string())?;
         Ok(config)
     }
@@ -106,8 +113,8 @@ pub(crate) struct NodeArguments {
     /// The cluster's initial members, as ID=ADDRESS,... The member with the lowest ID creates the
     /// cluster if needed. Without --join, a new node waits to be added with `add-learner`
     ///
-    /// That member waits 8 s for all the others, and after that for a majority. It creates no
-    /// cluster if one of them already has data. A list that differs from the stored members is
+    /// That member waits until all the others have answered, and creates no cluster if one of them
+    /// already has data. A list that differs from the stored members is
     /// ignored with a warning. If two nodes try to create the cluster at once, with different lists
     /// that share a running node, at least one of them exits with an error.
     #[arg(long, value_delimiter = ',')]
@@ -357,9 +364,9 @@ pub(crate) enum Members {
     },
     /// Let a member start over with an empty directory, and wait until it has caught up
     ///
-    /// Start the node only when this command says that it is added, because it is refused until
-    /// then. If you interrupt the command, run it again, and then restore the voters with
-    /// change-membership.
+    /// The command refuses a voter that still answers the leader. Start the node only when this
+    /// command says that it is added, because it is refused until then. If you interrupt the command,
+    /// run it again, and then restore the voters with change-membership.
     ReplaceMember {
         id: u64,
         /// The address of the replacement node [default: the member's current address]
@@ -413,8 +420,9 @@ pub(crate) enum Recovery {
     /// Start a new cluster from one stopped node after a majority is lost for good. Writes that
     /// this node never received are lost
     ///
-    /// The command refuses if the cluster still works, and names another survivor if that has newer
-    /// data. Neither silence nor a closed port proves that a member has stopped, because a firewall
+    /// The command refuses if the cluster still works, or if a node of another cluster runs in a
+    /// member's place. It names another survivor if that has newer data.
+    /// Neither silence nor a closed port proves that a member has stopped, because a firewall
     /// can cause both. An interrupted recovery can be repeated.
     ///
     /// If the cluster uses keys, add --key and --peer. If no key is left, stop the other survivors

@@ -31,7 +31,7 @@ async fn demonstrate(rounds: u32, port: u16, fast: bool, folder: &Path, out: Out
     let mut cluster = Cluster::start(port, fast, folder.to_owned())?;
     let nodes = Nodes {
         nodes: cluster.addresses.values().cloned().collect(),
-        timeout: PATIENCE.as_secs(),
+        timeout: Some(PATIENCE.as_secs()),
         keys: Default::default(),
     };
     let client = nodes.connect().await?;

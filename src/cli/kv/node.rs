@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aqueduct_kv::{KvNode, NodeConfig, NodeError};
+use aqueduct_kv::{KvNode, NodeConfig, NodeError, PeerProblem};
 use aqueduct_raft::RaftProfile;
 use aqueduct_raft::internal::create_directory;
 use serde_json::json;
@@ -135,7 +135,7 @@ async fn print_warnings(node: Arc<KvNode>, join: Members, readdress: bool, out: 
     loop {
         tokio::time::sleep(wait).await;
         let report = node.report();
-        let mut stored: Members = report.status.nodes.into_iter().collect();
+        let mut stored: Members = report.status.nodes.iter().cloned().collect();
         if readdress {
             stored
                 .iter_mut()
@@ -147,10 +147,15 @@ async fn print_warnings(node: Arc<KvNode>, join: Members, readdress: bool, out: 
             .filter(|it| it.is_refused)
             .map(|it| format!("node {} is {}", it.id, it.text))
             .collect();
+        let own = report
+            .problems
+            .iter()
+            .filter(|it| it.id == report.status.id);
+        warnings.extend(own.map(|it| format!("this node cannot catch up: {}", it.text)));
         if !stored.is_empty() {
             warnings.extend(contradiction(&join, &stored));
         } else if !wait.is_zero() {
-            warnings.extend(waiting(report.status.id, &join));
+            warnings.extend(waiting(report.status.id, &join, &report.problems));
         }
         for warning in warnings.iter().filter(|it| !said.contains(*it)) {
             out.warn(warning);
@@ -168,15 +173,22 @@ fn contradiction(join: &Members, stored: &Members) -> Option<String> {
     ))
 }
 
-fn waiting(id: u64, join: &Members) -> Option<String> {
-    let founder = join.keys().next()?;
+fn waiting(id: u64, join: &Members, problems: &[PeerProblem]) -> Option<String> {
+    let founder = *join.keys().next()?;
     let add = format!("add this node with `kv add-learner {id} ADDRESS`");
-    Some(if join.contains_key(&id) {
-        format!(
-            "not in a cluster yet. Node {founder} creates it once all nodes in --join run, or after 8 s with a majority. \
-             If the cluster exists already, {add}"
-        )
-    } else {
-        format!("--join does not list this node, so it is ignored; {add}")
-    })
+    let awaited = Vec::from_iter(problems.iter().map(|it| it.id));
+    let waits = match founder == id {
+        _ if !join.contains_key(&id) => {
+            return Some(format!(
+                "--join does not list this node, so it is ignored; {add}"
+            ));
+        }
+        true if !awaited.is_empty() => format!("Waiting for the nodes {awaited:?}"),
+        true => "Another node has data".to_owned(),
+        false => format!("Waiting for node {founder}"),
+    };
+    Some(format!(
+        "not in a cluster yet. {waits}; node {founder} creates the cluster once all nodes in --join run \
+         and are empty. If the cluster exists already, {add}"
+    ))
 }

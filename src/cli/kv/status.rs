@@ -84,10 +84,14 @@ fn outsider(node: &NodeStatus, all: &[NodeStatus]) -> Option<String> {
 }
 
 fn troubles(report: &NodeReport) -> impl Iterator<Item = String> {
-    let id = report.status.id;
+    let (id, is_new) = (report.status.id, report.status.nodes.is_empty());
     let problems = report.problems.iter();
     let problems = problems.map(move |it| match it.id == id {
         true => format!("node {id} cannot catch up: {}", it.text),
+        false if is_new => format!(
+            "node {id} creates the cluster once node {} answers: {}",
+            it.id, it.text
+        ),
         false => format!("node {id} cannot connect to node {}: {}", it.id, it.text),
     });
     let failure = report.failure.iter();

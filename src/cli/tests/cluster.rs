@@ -6,7 +6,7 @@ use std::time::Duration;
 use aqueduct_testkit::relay::{Impairments, Relay};
 
 use crate::namespace::{add_address, enter, set_firewall};
-use crate::process::{CLIENT, PROGRAM, Process, Sandbox};
+use crate::process::{PROGRAM, Process, Sandbox};
 use crate::store::{Store, free_addresses};
 
 /// Starts two nodes with an RTT of 80 ms between them. Returns their processes, the relays that add
@@ -84,6 +84,46 @@ fn cluster_survives_a_blocked_flow() {
     assert_eq!(run("get color --raw").expect(0, ""), "blue");
 }
 
+/// The operator reaches only one follower, and the nodes reach each other only from their own ports.
+#[test]
+fn members_are_replaced_through_one_follower() {
+    if !enter() {
+        return;
+    }
+    let sandbox = Sandbox::new();
+    let start = |id: usize| {
+        sandbox.start(&format!(
+            "kv node --id {id} --listen 127.0.0.1:700{id} --data n{id} --insecure \
+             --join 1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003"
+        ))
+    };
+    let mut nodes = Vec::from([1, 2, 3].map(start));
+    sandbox
+        .run("kv put a 1 --timeout 50 --insecure")
+        .expect(0, "");
+    let status = sandbox.run("kv status --insecure").expect(0, "");
+    let leader = status.lines().position(|it| it.contains("Leader")).unwrap();
+    let (open, lost) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    set_firewall(&format!(
+        "udp dport {{ 700{leader}, 700{lost} }} udp sport != {{ 7001, 7002, 7003 }} drop"
+    ));
+    let kv = |line: &str| format!("kv {line} --nodes 127.0.0.1:700{open} --insecure");
+    let replace = |flags| kv(&format!("replace-member {lost}{flags}"));
+    sandbox
+        .run(&replace(""))
+        .expect(1, "is running and healthy");
+
+    drop(nodes.remove(lost - 1));
+    fs::remove_dir_all(sandbox.path(&format!("n{lost}"))).unwrap();
+    let add = format!("add-learner {lost} 127.0.0.1:700{lost}");
+    let advice = format!("`kv {add}`, and then `kv change-membership 1,2,3`");
+    sandbox.run(&replace(" --timeout 6")).expect(1, &advice);
+    nodes.push(start(lost));
+    sandbox.run(&kv(&add)).expect(0, "");
+    let said = sandbox.run(&kv("change-membership 1,2,3")).expect(0, "");
+    assert_eq!(said, "the voters are now [1, 2, 3]\n");
+}
+
 #[test]
 fn a_refused_membership_change_prints_the_nodes_reason() {
     let sandbox = Sandbox::new();
@@ -129,8 +169,8 @@ fn recovery_is_refused_while_a_member_cannot_be_asked() {
     sandbox
         .run(&format!("kv put a 1 --nodes {} --timeout 50 {keys}", at[0]))
         .expect(0, "");
-    let moved = format!("kv set-address 1 {} --nodes {} {CLIENT}", at[1], at[0]);
-    sandbox.run(&moved).expect(1, "cannot tell which node runs");
+    let moved = format!("kv set-address 1 {} --nodes {} {keys}", at[1], at[0]);
+    sandbox.run(&moved).expect(1, "the address of node 2");
     drop(second);
     let recover = |flags| sandbox.run(format!("kv recover --id 2 --data n2 {flags}").trim());
     for flags in [

@@ -1,13 +1,14 @@
 //! A client's connections, and the check that they all lead to one cluster.
 //!
-//! The addresses that the application has listed define the cluster. Any other address comes from a
-//! node, and may lead elsewhere from this host, as a loopback address does. The node there must
-//! have the founding ID that the cluster reported last, so a client also follows a restore.
+//! Each new connection asks for the node's founding ID. The first answer to a request binds the client
+//! to that node's founding for good. Until then, the addresses that the application has listed define
+//! the cluster. Any other address comes from a node, and may lead elsewhere from this host, as a
+//! loopback address does.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::tokio::Stream;
@@ -23,8 +24,9 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::ClientConfig;
+use super::founding::{Founding, NotOurs};
 use crate::protocol::{
-    ANSWER_BYTES_MAX, FORWARD, NodeReport, NodeStatus, Outcome, REPORT, STATUS, WRITE,
+    ANSWER_BYTES_MAX, FORWARD, LEADER, NodeReport, NodeStatus, Outcome, REPORT, STATUS, WRITE,
 };
 
 /// Keep-alive settings that detect a dead node after two seconds of silence.
@@ -52,15 +54,15 @@ pub(super) struct Connections {
 #[derive(Debug, Default)]
 struct State {
     open: BTreeMap<(String, Class), Connection>,
-    /// The founding ID in the latest report of a member.
-    founding: Option<u128>,
+    founding: Founding,
 }
 
 #[derive(Clone, Debug)]
 struct Connection {
     client: RpcClient,
-    /// Whether the address is listed, or the node has shown the cluster's founding ID.
-    is_ours: Arc<AtomicBool>,
+    is_listed: bool,
+    /// The node's founding ID, once it has reported one.
+    founding: Arc<OnceLock<u128>>,
     _reset: Option<Arc<ResetOnDrop>>,
 }
 
@@ -97,8 +99,20 @@ pub(super) enum CallError {
     /// The node is not known to belong to the cluster, so the request was not sent.
     #[error("{0}")]
     Unchecked(String),
+    /// The node belongs to another founding than the one that the client is bound to.
+    #[error("the node there belongs to another cluster")]
+    OtherFounding,
     #[error(transparent)]
     Rpc(#[from] RpcError),
+}
+
+impl From<NotOurs> for CallError {
+    fn from(not_ours: NotOurs) -> Self {
+        match not_ours {
+            NotOurs::OtherFounding => CallError::OtherFounding,
+            NotOurs::Unconfirmed => CallError::Unchecked(CallError::OtherFounding.to_string()),
+        }
+    }
 }
 
 impl Connections {
@@ -131,22 +145,32 @@ impl Connections {
     ) -> Result<Outcome<A>, CallError> {
         let class = connection_class(body.len());
         let connection = self.connection(address, class, wait).await?;
-        if !matches!(method, STATUS | REPORT) && !connection.is_ours() {
-            self.check(&connection, wait).await?;
+        if matches!(method, STATUS | REPORT) {
+            return self.call_on(&connection.client, method, body, wait).await;
         }
-        self.call_on(&connection.client, method, body, wait).await
+        self.check_once(&connection, wait).await?;
+        let outcome = self.call_on(&connection.client, method, body, wait).await?;
+        if matches!(outcome, Outcome::Done(_)) && method != LEADER {
+            if connection.founding.get().is_none() {
+                // The cluster may have got its first leader during the call.
+                let _ = self.check(&connection, wait).await;
+            }
+            // A concurrent call may have bound the client to another founding meanwhile.
+            let too_late = |_| RpcError::Unknown(CallError::OtherFounding.to_string());
+            self.bind(&connection).map_err(too_late)?;
+        }
+        Ok(outcome)
     }
 
-    /// Returns a connection to a node of the cluster.
+    /// Returns a connection to a node of the cluster, and binds the client to its founding.
     pub(super) async fn member(
         &self,
         address: &str,
         wait: Deadline,
     ) -> Result<RpcClient, CallError> {
         let connection = self.connection(address, Class::NORMAL, wait).await?;
-        if !connection.is_ours() {
-            self.check(&connection, wait).await?;
-        }
+        self.check_once(&connection, wait).await?;
+        self.bind(&connection)?;
         Ok(connection.client)
     }
 
@@ -164,7 +188,7 @@ impl Connections {
     pub(super) fn node_at(&self, address: &str) -> Option<u64> {
         let open = self.open_to(address, Class::BULK);
         let open = open.or_else(|| self.open_to(address, Class::NORMAL));
-        let open = open.filter(Connection::is_ours)?;
+        let open = open.filter(|it| matches!(self.verdict(it), Some(Ok(()))))?;
         Postcard.decode(&open.client.peer().node).ok()
     }
 
@@ -181,6 +205,24 @@ impl Connections {
         self.state().open.remove(&key);
     }
 
+    /// Returns whether a node belongs to the cluster, or `None` if its founding is unknown.
+    fn verdict(&self, connection: &Connection) -> Option<Result<(), NotOurs>> {
+        let id = *connection.founding.get()?;
+        Some(self.state().founding.check(id, connection.is_listed))
+    }
+
+    fn bind(&self, connection: &Connection) -> Result<(), NotOurs> {
+        let id = connection.founding.get();
+        id.map_or(Ok(()), |id| self.state().founding.bind(*id))
+    }
+
+    async fn check_once(&self, connection: &Connection, wait: Deadline) -> Result<(), CallError> {
+        match self.verdict(connection) {
+            Some(Ok(())) => Ok(()),
+            _ => self.check(connection, wait).await.map(drop),
+        }
+    }
+
     /// Fetches a node's status, and fails unless it belongs to the cluster.
     async fn check(
         &self,
@@ -194,16 +236,18 @@ impl Connections {
             Ok(_) => return Err(CallError::Unchecked("it gives no status".into())),
             Err(error) => return Err(CallError::Unchecked(error.to_string())),
         };
-        let (status, founding) = (report.status, report.founding_id);
-        let mut state = self.state();
-        if !connection.is_ours() && founding != state.founding {
-            let cluster = founding.map_or("no cluster yet", |_| "another cluster");
-            let why = format!("the node there belongs to {cluster}");
-            return Err(CallError::Unchecked(why));
-        }
-        connection.is_ours.store(true, Ordering::Relaxed);
-        if !status.nodes.is_empty() {
-            state.founding = founding;
+        let (status, founding) = (report.status, &mut self.state().founding);
+        match report.founding_id {
+            Some(id) => {
+                connection.founding.get_or_init(|| id);
+                founding.on_report(id, connection.is_listed)?;
+            }
+            // A cluster has no founding ID before its first leader.
+            None if connection.is_listed && !founding.is_bound() => {}
+            None => {
+                let why = "the node there belongs to no cluster yet";
+                return Err(CallError::Unchecked(why.into()));
+            }
         }
         Ok(status)
     }
@@ -259,7 +303,8 @@ impl Connections {
             connected.map_err(|_| RpcError::NotSent("connecting timed out".into()))??;
         let connection = Connection {
             client,
-            is_ours: Arc::new(self.listed.iter().any(|it| it == address).into()),
+            is_listed: self.listed.iter().any(|it| it == address),
+            founding: Arc::default(),
             _reset: (class == Class::BULK).then(|| Arc::new(ResetOnDrop(stream))),
         };
         let key = (address.to_owned(), class);
@@ -320,12 +365,6 @@ impl Connections {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Connection {
-    fn is_ours(&self) -> bool {
-        self.is_ours.load(Ordering::Relaxed)
     }
 }
 

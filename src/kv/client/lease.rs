@@ -256,7 +256,7 @@ async fn renew_until_lost(
         let mut view = view.lock().unwrap_or_else(PoisonError::into_inner);
         match renewed {
             Ok(true) => view.on_renewed(boot(), sent_at),
-            Ok(false) => view.on_lost(),
+            Ok(false) | Err(KvError::OtherFounding { .. }) => view.on_lost(),
             Err(_) => {}
         }
     }

@@ -1,8 +1,12 @@
 //! Client methods for node status and membership changes.
 
+use aqueduct_raft::internal::MemberState;
+
 use super::router::Target;
 use super::{KvClient, KvError};
-use crate::protocol::{MEMBERS, Members, NodeReport, NodeStatus, REPORT, STATUS};
+use crate::protocol::{
+    Consistency, MEMBER_STATE, MEMBERS, Members, NodeReport, NodeStatus, REPORT, STATUS,
+};
 
 impl KvClient {
     /// Refreshes the member addresses. A client with a session does this every 15 s.
@@ -35,7 +39,7 @@ impl KvClient {
     /// Changes the address of a voter or learner.
     ///
     /// # Errors
-    /// [`KvError::Invalid`] if the node is unknown, another member has the address, or the other
+    /// [`KvError::Invalid`] if the node is unknown, another node has the address, or the other
     /// reachable voters do not form a majority. In the last case, use
     /// [`NodeConfig::moved`](crate::NodeConfig::moved).
     ///
@@ -50,7 +54,8 @@ impl KvClient {
     /// has caught up. A node that was removed may return under its ID with an empty directory.
     ///
     /// # Errors
-    /// [`KvError::Invalid`] if a limit is exceeded or the node is a voter at another address.
+    /// [`KvError::Invalid`] if a limit is exceeded, another node answers at the address, or the node is a
+    /// voter at another address.
     ///
     /// # Cancel safety
     /// A cancelled change may have been applied, and is safe to repeat.
@@ -87,6 +92,24 @@ impl KvClient {
     /// As [`KvClient::add_learner`].
     pub async fn remove_learner(&self, id: u64) -> Result<(), KvError> {
         self.change_members(Members::RemoveLearner { id }).await
+    }
+
+    /// Returns the status of a node that has applied everything committed so far.
+    pub(crate) async fn current_status(&self) -> Result<NodeStatus, KvError> {
+        let revision = self.find("members", Consistency::Linearizable).await?;
+        self.shared
+            .router
+            .status_after(revision.applied_index)
+            .await
+    }
+
+    /// Lets the leader contact a member. Returns `None` for a node that is no member.
+    pub(crate) async fn member_state(&self, id: u64) -> Result<Option<MemberState>, KvError> {
+        let router = &self.shared.router;
+        let timeout = router.timeout();
+        router
+            .request(MEMBER_STATE, &id, Target::Leader, timeout)
+            .await
     }
 
     async fn change_members(&self, change: Members) -> Result<(), KvError> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 use aqueduct_rpc::msg::tokio::RpcClient;
-use aqueduct_rpc::msg::{Codec, Postcard, RpcError};
+use aqueduct_rpc::msg::{Codec, Postcard, RpcError, code};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -73,7 +73,7 @@ struct Call {
     target: Target,
     failures: Failures,
     /// One more than the attempts that a follower has failed to forward. Each makes the search wait
-    /// longer for the leader, because that follower's release may not forward at all.
+    /// longer for the leader, because that follower may be unable to reach it.
     grace_multiple: u32,
 }
 
@@ -82,6 +82,7 @@ struct Call {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     NoResponse,
+    OtherFounding,
     Response,
     Key,
 }
@@ -133,8 +134,8 @@ impl Router {
         let wait = self.nodes.wait(self.nodes.config.attempt);
         let connected = self.nodes.member(address, wait).await;
         connected.map_err(|error| match error {
-            CallError::Key(why) | CallError::Unchecked(why) => RpcError::NotSent(why),
             CallError::Rpc(error) => error,
+            error => RpcError::NotSent(error.to_string()),
         })
     }
 
@@ -163,8 +164,9 @@ impl Router {
         let mut call = Call::new(method, request, target)?;
         let end = self.nodes.clock.now() + timeout;
         let (mut is_unknown, mut refusal) = (false, None);
-        let (mut tried, mut why) = (0, NO_ADDRESS.to_owned());
-        let (mut cause, mut untrusted) = (Cause::NoResponse, BTreeSet::new());
+        let (mut tried, mut why, mut at) = (0, NO_ADDRESS.to_owned(), String::new());
+        // The addresses at which another attempt would fail in the same way.
+        let (mut cause, mut hopeless) = (Cause::NoResponse, BTreeSet::new());
         let mut backoff = Duration::ZERO;
         loop {
             let left = end - self.nodes.clock.now();
@@ -172,11 +174,11 @@ impl Router {
                 .preferred_node()
                 .filter(|_| tried == 0 && target != Target::Leader);
             let address = near.or_else(|| self.known().addresses.current());
-            let all_untrusted =
-                !untrusted.is_empty() && self.addresses().iter().all(|it| untrusted.contains(it));
-            let Some(address) = address.filter(|_| !left.is_zero() && !all_untrusted) else {
+            let is_hopeless =
+                !hopeless.is_empty() && self.addresses().iter().all(|it| hopeless.contains(it));
+            let Some(address) = address.filter(|_| !left.is_zero() && !is_hopeless) else {
                 if !is_unknown {
-                    return Err(KvError::Unavailable { tried, why });
+                    return Err(cause.error(tried, at, why));
                 }
                 self.known().last_refusal = refusal;
                 return Err(KvError::Unknown);
@@ -199,10 +201,10 @@ impl Router {
             is_unknown |= target == Target::Leader && !failed.is_unexecuted;
             refusal = failed.is_refusal.then(|| failed.why.clone()).or(refusal);
             if failed.cause >= cause {
-                (cause, why) = (failed.cause, failed.why);
+                (cause, why, at) = (failed.cause, failed.why, address.clone());
             }
-            if failed.cause == Cause::Key {
-                untrusted.insert(address.clone());
+            if matches!(failed.cause, Cause::Key | Cause::OtherFounding) {
+                hopeless.insert(address.clone());
             }
             if target != Target::Leader && self.nodes.config.near.as_ref() == Some(&address) {
                 self.known().skip_preferred_until = self.nodes.clock.now() + PREFERRED_NODE_BACKOFF;
@@ -252,6 +254,21 @@ impl Router {
         outcome.map_err(|why| KvError::Unavailable { tried, why })
     }
 
+    /// Returns the status of the first node that has applied an entry. The node that has answered
+    /// the last read is asked first.
+    pub(super) async fn status_after(&self, index: u64) -> Result<NodeStatus, KvError> {
+        let (wait, mut tried) = (self.nodes.wait(self.nodes.config.attempt), 0);
+        for address in self.addresses() {
+            tried += 1;
+            match self.nodes.status(&address, wait).await {
+                Ok(status) if status.applied_index >= index => return Ok(status),
+                _ => {}
+            }
+        }
+        let why = "no node is up to date".to_owned();
+        Err(KvError::Unavailable { tried, why })
+    }
+
     /// Adds the members that a node reports, and returns whether that node is the leader. Only the
     /// leader's list is trusted to remove addresses.
     fn learn(&self, status: &NodeStatus) -> bool {
@@ -283,10 +300,9 @@ impl Router {
         let mut call = Call::new(method, request, Target::Any)?;
         let wait = self.nodes.wait(self.nodes.config.attempt);
         let answer = self.try_once(address, &mut call, wait);
-        answer.await.unwrap_or_else(|failed| {
-            let (tried, why) = (1, failed.why);
-            Err(KvError::Unavailable { tried, why })
-        })
+        answer
+            .await
+            .unwrap_or_else(|failed| Err(failed.cause.error(1, address.to_owned(), failed.why)))
     }
 
     /// Returns the time limits of a call's attempt, whose number `tried` starts at 1.
@@ -327,6 +343,7 @@ impl Router {
         let cause = match outcome {
             Ok(_) => Cause::Response,
             Err(CallError::Key(_)) => Cause::Key,
+            Err(CallError::OtherFounding) => Cause::OtherFounding,
             Err(_) => Cause::NoResponse,
         };
         let excluded = match &outcome {
@@ -343,6 +360,10 @@ impl Router {
                 return Ok(Ok(answer));
             }
             Ok(Outcome::Invalid(why)) => return Ok(Err(KvError::Invalid(why))),
+            Err(CallError::Rpc(RpcError::Remote(it))) if it.code == code::UNKNOWN_METHOD => {
+                let why = format!("the release at {address} lacks this call; upgrade the nodes");
+                return Ok(Err(KvError::Invalid(why)));
+            }
             Ok(Outcome::NotLeader(None)) => {
                 let why =
                     "knows no leader; a majority is unreachable, or the cluster is not formed";
@@ -403,13 +424,14 @@ impl Router {
 
     /// Gives up a connection that may be broken. Returns true if the call was not executed.
     fn on_error(&self, address: &str, call: &Call, error: &CallError) -> bool {
-        let CallError::Rpc(error) = error else {
-            return true;
-        };
-        if !matches!(error, RpcError::Remote(_)) {
+        // Behind a balancer, a new connection may also lead to a node of the right founding.
+        if !matches!(
+            error,
+            CallError::Rpc(RpcError::Remote(_)) | CallError::Unchecked(_)
+        ) {
             self.nodes.forget(address, call.body.len());
         }
-        !error.maybe_executed()
+        !matches!(error, CallError::Rpc(error) if error.maybe_executed())
     }
 
     /// Returns where the leader is, after a failed attempt. The address that the node has `named`
@@ -464,6 +486,16 @@ impl Router {
 
     fn known(&self) -> MutexGuard<'_, RouteState> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Cause {
+    /// Returns the error of a call that was not executed.
+    fn error(self, tried: u32, address: String, why: String) -> KvError {
+        match self {
+            Cause::OtherFounding => KvError::OtherFounding { address },
+            _ => KvError::Unavailable { tried, why },
+        }
     }
 }
 

@@ -15,12 +15,10 @@ use crate::protocol::{
 
 impl KvService {
     pub(super) async fn read(&self, read: Read, timeout: Duration) -> Outcome<Found> {
-        // Such a node gets no entries, so its state would stay empty or stale.
-        if read.consistency != Consistency::Linearizable && !self.node.local.is_member() {
-            let id = self.node.local.id;
-            return Outcome::Failed(format!(
-                "node {id} is not a member; it was removed, or has not joined yet"
-            ));
+        if read.consistency != Consistency::Linearizable
+            && let Err(why) = self.node.local.check_local_read()
+        {
+            return Outcome::Failed(why);
         }
         match self.catch_up(read.consistency, timeout).await {
             Outcome::Done(()) => Outcome::Done(self.find(&read.query)),

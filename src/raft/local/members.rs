@@ -11,6 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::term::Term;
 use super::unserved::Unserved;
 use super::{BasicTypes, LocalNode};
+use crate::net::Contact;
 
 /// The maximum length of a member's address in bytes: a host name of up to 253 (RFC 1035, section
 /// 2.3.4), and a port.
@@ -19,6 +20,8 @@ pub(crate) const ADDR_BYTES_MAX: usize = 260;
 pub(crate) const MEMBERS_MAX: usize = 256;
 /// How long a newly added node has to respond for the first time.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to look for another node at a member's new address. Nothing needs to run there yet.
+const DESTINATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which a node's reachability is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -40,7 +43,43 @@ pub enum Members {
     SetAddress { id: u64, addr: String },
 }
 
+/// What the leader finds of a member. Its encoding is part of the store's protocol.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MemberState {
+    /// How the member has reacted to a request that the leader has just sent.
+    pub contact: Contact,
+    /// The index of the last entry that the member is known to have.
+    pub matched: Option<u64>,
+}
+
 impl<C: BasicTypes> LocalNode<C> {
+    /// On the leader, contacts a member, for at most half of `timeout`. Returns `None` for a node that
+    /// is no member.
+    ///
+    /// # Errors
+    /// As [`LocalNode::check_leading`], because a leader that is cut off cannot judge a member.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn member_state(
+        &self,
+        id: u64,
+        timeout: Duration,
+    ) -> Result<Option<MemberState>, Unserved> {
+        self.check_leading()?;
+        let Some(BasicNode { addr }) = self.members().get_node(&id).cloned() else {
+            return Ok(None);
+        };
+        let limit = (FIRST_RESPONSE_TIMEOUT + self.net.timeout_extension()).min(timeout / 2);
+        let contact = match id == self.id {
+            true => Contact::Working,
+            false => self.net.contact(&id, &addr, limit).await,
+        };
+        self.check_leading()?;
+        let matched = self.net.matched_index(&id);
+        Ok(Some(MemberState { contact, matched }))
+    }
+
     /// Validates a change and commits it. `timeout` bounds each wait for other nodes to respond.
     ///
     /// # Cancel safety
@@ -64,13 +103,31 @@ impl<C: BasicTypes> LocalNode<C> {
             return Err(Unserved::Invalid(exceeded_limit));
         }
         match members {
-            Members::AddLearner { id, addr } => self.add_learner(&permit, id, addr).await,
+            Members::AddLearner { id, addr } => {
+                self.check_destination(id, &addr, timeout).await?;
+                self.add_learner(&permit, id, addr).await
+            }
             Members::Change { voters } => {
                 let voters = voters.into_iter().collect();
                 self.change_voters(&permit, voters, timeout).await
             }
             Members::RemoveLearner { id } => self.remove_learner(&permit, id).await,
             Members::SetAddress { id, addr } => self.set_address(&permit, id, addr, timeout).await,
+        }
+    }
+
+    /// Fails if another node than `id` answers at an address. Returns whether `id` does.
+    async fn check_destination(
+        &self,
+        id: u64,
+        addr: &str,
+        timeout: Duration,
+    ) -> Result<bool, Unserved> {
+        let limit = DESTINATION_TIMEOUT + self.net.timeout_extension();
+        let there = self.net.node_at(addr, limit.min(timeout / 4)).await;
+        match there {
+            Some(other) if other != id => Err(taken(addr, other, id)),
+            _ => Ok(there.is_some()),
         }
     }
 
@@ -127,14 +184,11 @@ impl<C: BasicTypes> LocalNode<C> {
         if members.get_node(&id).is_none() {
             return Err(Unserved::Invalid(format!("node {id} is not a member")));
         }
-        if let Some((other, _)) = members
-            .nodes()
-            .find(|(other, it)| **other != id && it.addr == addr)
-        {
-            return Err(Unserved::Invalid(format!(
-                "{addr} is the address of node {other}"
-            )));
+        let mut others = members.nodes().filter(|(other, _)| **other != id);
+        if let Some((other, _)) = others.find(|(_, it)| it.addr == addr) {
+            return Err(taken(&addr, *other, id));
         }
+        let has_moved = self.check_destination(id, &addr, timeout).await?;
         // The new address takes effect before the change is committed, and it may be wrong. The
         // other voters must therefore form a majority without the node that moves.
         for voters in members.get_joint_config() {
@@ -146,11 +200,13 @@ impl<C: BasicTypes> LocalNode<C> {
                 )));
             }
         }
-        self.change(
-            permit,
-            ChangeMembers::SetNodes([(id, BasicNode { addr })].into()),
-        )
-        .await
+        let change = ChangeMembers::SetNodes([(id, BasicNode { addr })].into());
+        self.change(permit, change).await?;
+        // The followers and their clients can no longer reach a leader that has yet to move.
+        if id == self.id && !has_moved && self.check_leader_removal(timeout).await.is_ok() {
+            self.hand_over().await;
+        }
+        Ok(())
     }
 
     async fn change_voters(
@@ -270,6 +326,12 @@ impl<C: BasicTypes> LocalNode<C> {
             |id: u64| id != self.id && members.get_node(&id).is_some() && !self.is_reachable(id);
         still_missing(voters, is_silent, timeout).await
     }
+}
+
+fn taken(addr: &str, other: u64, id: u64) -> Unserved {
+    Unserved::Invalid(format!(
+        "{addr} is the address of node {other}, not of node {id}"
+    ))
 }
 
 /// Gives the nodes time to respond, and returns the unavailable voters if the rest still do not

@@ -12,6 +12,7 @@ use crate::elections::elections;
 use crate::log::RedbLog;
 use crate::net::RaftNet;
 use crate::profile::RaftProfile;
+use crate::refusal::Refusal;
 use crate::snapshots::DescriptorWait;
 
 /// The settings that every kind of node has.
@@ -39,6 +40,8 @@ pub enum StartError {
         /// The index of the last entry purged from the log.
         purged: u64,
     },
+    /// The node's data was refused in an earlier run.
+    Refused(Refusal),
     /// The log, the state or Raft has failed.
     Failed(String),
 }
@@ -56,6 +59,9 @@ impl<C: BasicTypes> LocalNode<C> {
         mut store: impl LocalStore<C>,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, StartError> {
+        if let Some(refusal) = net.refusal() {
+            return Err(StartError::Refused(refusal));
+        }
         Self::check_log(&mut log, &mut store).await?;
         let settings = config.profile.config(config.name);
         let mut settings = settings.map_err(|error| StartError::Profile(error.to_string()))?;
@@ -78,6 +84,7 @@ impl<C: BasicTypes> LocalNode<C> {
         // The seed only keeps nodes from timing out together, so the ID can stand in for it.
         let seed = getrandom::u64().unwrap_or(id);
         tasks.spawn(elections(raft.clone(), net.clone(), seed));
+        let (found_removal, removal) = watch::channel(None);
         let node = LocalNode {
             id,
             reads: net.read_batcher(raft.clone()),
@@ -86,6 +93,8 @@ impl<C: BasicTypes> LocalNode<C> {
             net,
             log,
             is_partitioned,
+            removal,
+            proposals: Arc::default(),
             changes: Arc::new(Semaphore::new(1)),
         };
         let (descriptor_wait, stopped) = (DescriptorWait::new(store.files()), node.stopped());
@@ -93,6 +102,7 @@ impl<C: BasicTypes> LocalNode<C> {
             stopped.await;
             drop(descriptor_wait);
         });
+        tasks.spawn(node.clone().watch_removal(found_removal));
         tasks.spawn(node.clone().purge(store, config.snapshots));
         Ok(node)
     }

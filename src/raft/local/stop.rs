@@ -5,7 +5,7 @@ use std::pin::Pin;
 
 use openraft::error::Fatal;
 
-use super::{BasicTypes, LocalNode};
+use super::{BasicTypes, LocalNode, Unserved};
 use crate::durable::DiskFailure;
 use crate::refusal::Refusal;
 
@@ -53,11 +53,25 @@ impl<C: BasicTypes> LocalNode<C> {
     }
 
     /// Transfers leadership to another voter if this node leads, and returns that voter's ID.
+    /// [`LocalNode::may_propose`] waits meanwhile.
     ///
     /// # Cancel safety
     /// An election that has started continues.
     pub async fn hand_over(&self) -> Option<u64> {
+        let _paused = self.proposals.write().await;
         self.net.hand_over(&self.raft).await
+    }
+
+    /// Waits for the end of a transfer of the leadership, and fails unless this node leads.
+    ///
+    /// # Errors
+    /// As [`LocalNode::check_leading`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn may_propose(&self) -> Result<(), Unserved> {
+        drop(self.proposals.read().await);
+        self.check_leading()
     }
 
     /// Stops Raft. The caller must then drop this node and its tasks, so that the files close.

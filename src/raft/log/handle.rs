@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 
 use openraft::RaftTypeConfig;
+use serde::Serialize;
 use tokio::sync::{oneshot, watch};
 
 use super::disk::{self, Write};
@@ -15,9 +16,13 @@ use crate::durable::DiskFailure;
 use crate::history::LogPosition;
 use crate::latency::Latency;
 use crate::ledger::Ledger;
+use crate::refusal::Refusal;
 
 /// The format version that precedes the stored ledger.
 pub(super) const LEDGER_VERSION: u16 = 1;
+
+/// The format version that precedes the stored refusal.
+pub(super) const REFUSAL_VERSION: u16 = 1;
 
 type Saved = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
@@ -33,6 +38,10 @@ pub(crate) trait LogHandle: Send + Sync + RefUnwindSafe {
     fn committed_bytes_from(&self, index: u64) -> u64;
     /// Queues a durable write of the ledger behind all earlier writes.
     fn save(&self, ledger: &Ledger) -> Saved;
+    /// Returns the refusal that was stored when the log was opened.
+    fn refusal(&self) -> Option<Refusal>;
+    /// Queues a durable write of a refusal behind all earlier writes.
+    fn save_refusal(&self, refusal: &Refusal) -> Saved;
     /// Lets a leader replicate entries while its own disk writes them (Ongaro's thesis, section
     /// 10.2.1). The caller must wait for [`Unflushed::wait`] before it tells a peer of a commit.
     fn overlap_writes(&self) -> Unflushed;
@@ -97,6 +106,32 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     }
 }
 
+impl<C: RaftTypeConfig> WeakLog<C> {
+    fn save_meta(&self, name: &'static str, value: &impl Serialize) -> Saved {
+        let (done, result) = oneshot::channel();
+        let submitted = seal(value).and_then(|sealed| {
+            let shared = self.log.upgrade().ok_or("the log is closed")?;
+            let write = Write::Meta {
+                name,
+                sealed,
+                durable: true,
+            };
+            let done = Box::new(move |result| _ = done.send(result));
+            let log = RedbLog {
+                shared,
+                checks_entries: true,
+            };
+            let submitted = log.submit(|_, _| Ok((write, done)));
+            submitted.map_err(|error| error.to_string())
+        });
+        Box::pin(async move {
+            submitted?;
+            let result = result.await.map_err(|_| "the log is closed")?;
+            result.map_err(|error| error.to_string())
+        })
+    }
+}
+
 // A `WeakLog` changes the log only under the log's lock, and never leaves it half updated.
 impl<C: RaftTypeConfig> RefUnwindSafe for WeakLog<C> {}
 
@@ -123,27 +158,15 @@ impl<C: RaftTypeConfig> LogHandle for WeakLog<C> {
     }
 
     fn save(&self, ledger: &Ledger) -> Saved {
-        let (done, result) = oneshot::channel();
-        let submitted = seal(&(LEDGER_VERSION, ledger)).and_then(|sealed| {
-            let shared = self.log.upgrade().ok_or("the log is closed")?;
-            let write = Write::Meta {
-                name: disk::LEDGER,
-                sealed,
-                durable: true,
-            };
-            let done = Box::new(move |result| _ = done.send(result));
-            let log = RedbLog {
-                shared,
-                checks_entries: true,
-            };
-            let submitted = log.submit(|_, _| Ok((write, done)));
-            submitted.map_err(|error| error.to_string())
-        });
-        Box::pin(async move {
-            submitted?;
-            let result = result.await.map_err(|_| "the log is closed")?;
-            result.map_err(|error| error.to_string())
-        })
+        self.save_meta(disk::LEDGER, &(LEDGER_VERSION, ledger))
+    }
+
+    fn refusal(&self) -> Option<Refusal> {
+        lock(&self.state).contents.refusal.clone()
+    }
+
+    fn save_refusal(&self, refusal: &Refusal) -> Saved {
+        self.save_meta(disk::REFUSAL, &(REFUSAL_VERSION, refusal))
     }
 
     fn report_commits(&self, latency: Arc<Latency>) {

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::disk::{self, CLUSTER, COMMITTED, Commit, FORMAT, LEDGER, NODE, PURGED, VOTE, Write};
 use super::error::{CorruptionLocation, OpenError};
-use super::handle::LEDGER_VERSION;
+use super::handle::{LEDGER_VERSION, REFUSAL_VERSION};
 use super::receipt::Receipt;
 use super::seal::{CHECKSUM_BYTES, UnsealError, seal, unseal};
 use super::sizes::Sizes;
@@ -22,6 +22,7 @@ use crate::durable::{begin_database, is_damage};
 use crate::history::LogPosition;
 use crate::leader_mode::{self, SeveralId, SingleId};
 use crate::ledger::Ledger;
+use crate::refusal::Refusal;
 
 const FORMAT_VERSION: u16 = 1;
 /// The bytes of entries that are read at a time during verification.
@@ -38,6 +39,8 @@ pub(super) struct Contents<C: RaftTypeConfig> {
     pub(super) sizes: Sizes,
     /// The stored records of the cluster's data directories, as of when the file was opened.
     pub(super) ledger: Option<Ledger>,
+    /// Why this directory was last refused, as of when the file was opened.
+    pub(super) refusal: Option<Refusal>,
     /// The encoded types of the application, if it has recorded them.
     pub(super) schema: Option<bytes::Bytes>,
     /// Where the log ended when the file was opened.
@@ -197,7 +200,8 @@ pub(super) fn read<C: RaftTypeConfig>(
         last,
         tail,
         sizes,
-        ledger: ledger(db)?,
+        ledger: versioned(db, LEDGER, LEDGER_VERSION)?,
+        refusal: versioned(db, disk::REFUSAL, REFUSAL_VERSION)?,
         schema: record(db, disk::SCHEMA)?,
         opened_at: LogPosition::default(),
     };
@@ -205,22 +209,25 @@ pub(super) fn read<C: RaftTypeConfig>(
     Ok(contents)
 }
 
-fn ledger(db: &Database) -> Result<Option<Ledger>, OpenError> {
-    let Some(sealed) = disk::meta(db, LEDGER).map_err(failed)? else {
+/// Reads a record that starts with its format version, which must be `want`.
+fn versioned<T: DeserializeOwned>(
+    db: &Database,
+    name: &'static str,
+    want: u16,
+) -> Result<Option<T>, OpenError> {
+    let Some(sealed) = disk::meta(db, name).map_err(failed)? else {
         return Ok(None);
     };
-    let decoded = unseal::<(u16, Ledger)>(&sealed);
     match (
-        decoded,
+        unseal::<(u16, T)>(&sealed),
         postcard::from_bytes(sealed.get(CHECKSUM_BYTES..).unwrap_or_default()),
     ) {
-        (Ok((LEDGER_VERSION, ledger)), _) => Ok(Some(ledger)),
-        (Ok(_) | Err(UnsealError::Decode(_)), Ok(got)) if got != LEDGER_VERSION => {
-            let want = LEDGER_VERSION;
+        (Ok((got, record)), _) if got == want => Ok(Some(record)),
+        (Ok(_) | Err(UnsealError::Decode(_)), Ok(got)) if got != want => {
             Err(OpenError::Format { got, want })
         }
         _ => Err(corrupt(
-            CorruptionLocation::Meta(LEDGER),
+            CorruptionLocation::Meta(name),
             "it cannot be decoded",
         )),
     }

@@ -87,8 +87,7 @@ impl Target {
         let stream = stream.map_err(|error| RpcError::NotSent(error.to_string()).to_string())?;
         let client = RpcClient::over(stream, hello, self.config).await;
         let client = client.map_err(|error| error.to_string())?;
-        self.keys
-            .check(&self.hello.expect_node, client.peer_key())?;
+        self.keys.check(&client.peer().node, client.peer_key())?;
         match difference(&self.hello, &client.peer()) {
             Some(why) => Err(why),
             None => Ok(client),
@@ -116,7 +115,7 @@ impl Target {
         };
         let compared = async {
             match &self.program {
-                Some(program) => program.check_peer(schema::ask(&client, timeout).await?.as_ref()),
+                Some(program) => program.check_peer(&schema::ask(&client, timeout).await?),
                 None => Ok(()),
             }
         };
@@ -164,7 +163,7 @@ impl Target {
     /// Starts a handshake, and periodically starts another until one of them ends. A single
     /// handshake would be slow to notice that the path works again, because its SYN retransmissions
     /// back off.
-    async fn handshake(self) -> Result<RpcClient, String> {
+    pub(super) async fn handshake(self) -> Result<RpcClient, String> {
         // Resolve only once, because an abandoned lookup keeps occupying a blocking thread.
         let to = self.resolve().await?;
         // There is no middlebox on loopback.

@@ -1,6 +1,7 @@
 //! Creates a cluster only after checking that its members do not belong to one already.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
@@ -9,7 +10,7 @@ use openraft::raft::VoteRequest;
 use openraft::{Raft, RaftTypeConfig, Vote};
 use tokio::task::JoinSet;
 
-use super::{BACKOFF_MIN, NodeAddr, RaftNet};
+use super::{BACKOFF_MIN, NodeAddr, RaftNet, lock};
 use crate::admission::IdentityRecord;
 use crate::elections::PreVoteTransport;
 use crate::gate::encode_id;
@@ -17,14 +18,22 @@ use crate::history::EncodedId;
 use crate::refusal::RefusalCause;
 use crate::wire::RESERVE;
 
-/// How long to wait for every member to respond. After this time, responses from a majority are
-/// enough to create the cluster.
-const WAIT_FOR_ALL: Duration = Duration::from_secs(8);
+/// A wait for other members is logged after this time, so that a start of all members at once is not.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 type Failure<C> = RaftError<
     <C as RaftTypeConfig>::NodeId,
     InitializeError<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>,
 >;
+
+/// Empties the list of awaited nodes when the wait ends.
+struct Awaited<'a, N>(&'a Mutex<Vec<N>>);
+
+impl<N> Drop for Awaited<'_, N> {
+    fn drop(&mut self) {
+        lock(self.0).clear();
+    }
+}
 
 impl<C: RaftTypeConfig> RaftNet<C>
 where
@@ -32,10 +41,10 @@ where
 {
     /// Creates a cluster of these voters unless one exists, and returns whether it did.
     ///
-    /// Unlike `Raft::initialize`, this is safe to call at every start. It first asks the other
-    /// members whether they have data, and gives an existing leader time to make contact. During
-    /// the first 8 s, it creates the cluster only if every member has responded. After 8 s,
-    /// responses from a majority are enough. This node must already be serving Raft requests.
+    /// Unlike `Raft::initialize`, this is safe to call at every start. It waits until every other
+    /// member has reported that it has no data, because a silent one may hold an existing cluster's.
+    /// It also gives an existing leader time to make contact. This node must already be serving Raft
+    /// requests.
     ///
     /// If another node is creating a cluster with different but overlapping voters, at least one of
     /// the two creating nodes is [refused](RaftNet::refused).
@@ -50,21 +59,41 @@ where
         raft: &Raft<C>,
         nodes: BTreeMap<C::NodeId, C::Node>,
     ) -> Result<bool, Failure<C>> {
-        let shared = &self.shared;
-        let begun = shared.clock.now();
-        let contacted_by = Time::ZERO + shared.settings.backoff_max * 4;
         // If this node is not listed, openraft reports the error.
-        while nodes.contains_key(&shared.id) {
+        if nodes.contains_key(&self.shared.id) && !self.gather(raft, &nodes).await? {
+            return Ok(false);
+        }
+        match raft.initialize(nodes).await {
+            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
+            initialized => initialized.map(|()| true),
+        }
+    }
+
+    /// Returns the nodes that [`RaftNet::initialize`] is waiting for.
+    pub fn awaited(&self) -> Vec<C::NodeId> {
+        lock(&self.shared.awaited).clone()
+    }
+
+    /// Waits until all nodes have agreed to the new cluster. Returns false if none must be created.
+    async fn gather(
+        &self,
+        raft: &Raft<C>,
+        nodes: &BTreeMap<C::NodeId, C::Node>,
+    ) -> Result<bool, Failure<C>> {
+        let (shared, awaited) = (&self.shared, Awaited(&self.shared.awaited));
+        let mut report_at = Some(shared.clock.now() + REPORT_AFTER);
+        let contacted_by = Time::ZERO + shared.settings.backoff_max * 4;
+        loop {
             let is_established = shared
                 .gate()
                 .is_some_and(|it| it.read(IdentityRecord::is_established));
             if is_established || raft.is_initialized().await? {
                 return Ok(false);
             }
-            let Some(empty) = self.find_empty_nodes(&nodes).await else {
+            let Some(empty) = self.find_empty_nodes(nodes).await else {
                 return Ok(false);
             };
-            let reserved = match self.reserve(&nodes, &empty).await {
+            let reserved = match self.reserve(nodes, empty).await {
                 Ok(reserved) => reserved,
                 Err(rival) => {
                     if let Some(gate) = shared.gate() {
@@ -73,16 +102,17 @@ where
                     return Ok(false);
                 }
             };
+            let is_missing = |id: &&C::NodeId| **id != shared.id && !reserved.contains(id);
+            let missing: Vec<_> = nodes.keys().filter(is_missing).cloned().collect();
             let now = shared.clock.now();
-            let is_overdue = now - begun >= WAIT_FOR_ALL && reserved * 2 > nodes.len();
-            if now >= contacted_by && (reserved == nodes.len() || is_overdue) {
-                break;
+            if missing.is_empty() && now >= contacted_by {
+                return Ok(true);
             }
+            if !missing.is_empty() && report_at.take_if(|at| now >= *at).is_some() {
+                tracing::info!("the cluster is created once the nodes {missing:?} have answered");
+            }
+            *lock(awaited.0) = missing;
             tokio::time::sleep(BACKOFF_MIN / 2).await;
-        }
-        match raft.initialize(nodes).await {
-            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
-            initialized => initialized.map(|()| true),
         }
     }
 
@@ -104,30 +134,32 @@ where
     }
 
     /// Asks this node and the nodes in `empty` to promise that they will join no other new cluster.
-    /// Returns how many agreed, or the ID of another node that is creating a cluster.
+    /// Returns the others that agreed, or the ID of another node that is creating a cluster.
     async fn reserve(
         &self,
         nodes: &BTreeMap<C::NodeId, C::Node>,
-        empty: &BTreeSet<C::NodeId>,
-    ) -> Result<usize, EncodedId> {
+        empty: BTreeSet<C::NodeId>,
+    ) -> Result<BTreeSet<C::NodeId>, EncodedId> {
         let shared = &self.shared;
         let voters = crc32c::crc32c(&encode_id(&nodes.keys().collect::<Vec<_>>()));
         let (Some(identifier), Ok(request)) =
             (&shared.identifier, shared.header().request(&voters))
         else {
-            return Ok(empty.len() + 1);
+            return Ok(empty);
         };
         identifier.reserve(&encode_id(&shared.id), voters)?;
         let (mut responses, timeout) = (JoinSet::new(), shared.settings.election_max / 4);
         for (id, node) in nodes.iter().filter(|(id, _)| empty.contains(id)) {
             let (peer, request) = (shared.peer(id, &node.addr()), request.clone());
-            responses.spawn(async move { peer.call_with_retry(RESERVE, request, timeout).await });
+            let id = id.clone();
+            responses
+                .spawn(async move { (id, peer.call_with_retry(RESERVE, request, timeout).await) });
         }
-        let mut reserved = 1;
-        for response in responses.join_all().await {
+        let mut reserved = BTreeSet::new();
+        for (id, response) in responses.join_all().await {
             match response {
                 Ok(Some(rival)) => return Err(rival),
-                Ok(None) => reserved += 1,
+                Ok(None) => _ = reserved.insert(id),
                 Err(_) => {}
             }
         }

@@ -79,12 +79,8 @@ impl<C: RaftTypeConfig> RaftNet<C> {
         })
     }
 
-    /// Asks a member for its schema, which is `None` if its release has none.
-    pub(crate) async fn schema_of(
-        &self,
-        id: &C::NodeId,
-        address: &str,
-    ) -> Result<Option<Schema>, String> {
+    /// Asks a member for its schema.
+    pub(crate) async fn schema_of(&self, id: &C::NodeId, address: &str) -> Result<Schema, String> {
         let peer = self.shared.peer(id, address);
         let timeout =
             SILENCE_MIN.max(self.shared.settings.election_max * 2) + self.timeout_extension();

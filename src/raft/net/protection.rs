@@ -26,11 +26,16 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// The node then exchanges no more Raft messages, and its Raft is shut down. This never
     /// completes without [`RaftNetBuilder::log`](super::RaftNetBuilder::log).
     ///
+    /// The log stores the refusal of a directory that has data. After a restart, an older copy serves
+    /// nothing until a peer shows that it was [readmitted](RaftNet::readmit), or refuses it again. Any
+    /// other data is refused at once.
+    ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn refused(&self) -> Refusal {
         if let Some(gate) = self.shared.gate() {
             let _ = gate.refusal.subscribe().wait_for(Option::is_some).await;
+            gate.flush().await;
         }
         match self.refusal() {
             Some(refusal) => refusal,
@@ -41,6 +46,11 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// Returns the result of [`RaftNet::refused`], if there is one yet.
     pub fn refusal(&self) -> Option<Refusal> {
         self.shared.gate()?.refusal.borrow().clone()
+    }
+
+    /// Returns whether this node's data is refused, or was and has not been readmitted since.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.shared.gate().is_some_and(Gate::is_refused)
     }
 
     /// Returns whether the process that sent this HELLO has been admitted as a peer.
@@ -80,7 +90,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
                     .map(|it| it.readmitted_at)
             })
         });
-        let entries = self.shared.matched(id).map_or(0, |id| id.index + 1);
+        let entries = self.matched_index(id).map_or(0, |index| index + 1);
         entries >= readmitted_at.unwrap_or(0)
     }
 
@@ -155,6 +165,9 @@ async fn gossip<C: RaftTypeConfig>(shared: &Shared<C>, identifier: &Identifier, 
         let membership = server.membership_config.membership();
         let members: BTreeSet<_> = membership.nodes().map(|(id, _)| encode_id(id)).collect();
         gate.prune(&members);
+        if membership.voter_ids().eq([shared.id.clone()]) {
+            gate.stop_if_stale();
+        }
         if server.state == ServerState::Leader {
             gate.assign_founding_id(&membership.voter_ids().map(|id| encode_id(&id)).collect());
             // Save the cluster's founding ID to disk here. An IDENTIFY exchange with a peer would

@@ -9,15 +9,15 @@ use bytes::Bytes;
 use crate::schema::Schema;
 use crate::wire::{SCHEMA, SCHEMA_FEATURE};
 
-/// Returns the peer's schema, or `None` if its release has none.
-pub(super) async fn ask(client: &RpcClient, timeout: Duration) -> Result<Option<Schema>, String> {
+/// Returns the peer's schema.
+pub(super) async fn ask(client: &RpcClient, timeout: Duration) -> Result<Schema, String> {
     if client.peer().features & SCHEMA_FEATURE == 0 {
-        return Ok(None);
+        return Err("it runs a release before 0.2.0; upgrade the cluster to 0.2.0 first".into());
     }
     let options = CallOptions {
         timeout: Some(timeout),
         ..CallOptions::default()
     };
     let response = client.call_with(SCHEMA, Bytes::new(), &options).await;
-    Schema::decode(&response.map_err(|error| error.to_string())?).map(Some)
+    Schema::decode(&response.map_err(|error| error.to_string())?)
 }

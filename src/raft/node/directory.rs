@@ -120,6 +120,7 @@ pub(super) fn start_error(directory: &Path, error: StartError) -> NodeError {
             let why = format!("`{STATE}/{CURRENT}` is missing, or older than the log");
             NodeError::directory(directory, why)
         }
+        StartError::Refused(refusal) => NodeError::Refused(refusal),
         StartError::Failed(why) => NodeError::Failed(why),
     }
 }

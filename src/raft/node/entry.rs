@@ -47,7 +47,7 @@ pub(super) struct Command {
 /// What a cluster may write, because all its members can read it. It only advances.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) enum Stage {
-    /// Only bare commands, and snapshots of format 1.
+    /// Only bare commands, and snapshots of format 1. A leader leaves it before it accepts a command.
     #[default]
     Bare,
     /// All formats, with this version of the state machine.
@@ -69,6 +69,9 @@ pub(super) enum Outcome {
 }
 
 impl Stage {
+    /// The stage that every member can read.
+    pub(super) const FIRST: Stage = Stage::Version(0);
+
     /// Returns the first stage in which the state has this version.
     pub(super) fn with_version(version: usize) -> Self {
         match version {
@@ -89,7 +92,7 @@ impl Payload {
     /// Returns the stage that a cluster must have reached before this is proposed.
     pub(super) fn needs(&self) -> Stage {
         match self {
-            Payload::V1(Operation::Open(_)) => Stage::Version(0),
+            Payload::Bare(_) | Payload::V1(Operation::Open(_)) => Stage::FIRST,
             Payload::V1(Operation::Command(command)) => Stage::Version(command.version),
             _ => Stage::Bare,
         }

@@ -29,7 +29,7 @@ pub enum RequestError {
     /// The node has failed or was shut down. The request was not applied.
     #[error("the node has stopped: {0}")]
     Stopped(String),
-    /// The request needs a release or a version of the state machine that a member is not known to
+    /// The request needs a version of the state machine or a variant that a member is not known to
     /// have. It was not applied, and succeeds once all members have been upgraded.
     #[error("not all members have been upgraded: {0}")]
     NotUpgraded(String),
@@ -82,7 +82,9 @@ pub enum NodeError {
     /// The node cannot listen at its address.
     #[error("cannot listen: {0}")]
     Listen(io::Error),
-    /// The node's data contradicts what the cluster has recorded for it. Replace the member.
+    /// The node's data contradicts what the cluster has recorded for it, and a restart does not end
+    /// that. Keep the directory, which may have the only copy of some writes. Either replace the
+    /// member, or [recover](super::RaftNode::recover) a new cluster from it.
     #[error(transparent)]
     Refused(Refusal),
     /// The disk, the state machine or Raft has failed.

@@ -5,7 +5,7 @@
 //! "AQRS" | 2 | postcard(cluster ID, last entry, membership, version, sessions) | postcard(state) | CRC-32C
 //! ```
 //!
-//! A node writes format 1 until every member can read format 2.
+//! A node writes format 1 until it has applied the first upgrade.
 
 use std::io::{self, Write};
 
@@ -67,6 +67,7 @@ impl Format {
             applied: head.applied,
             stage: head.stage,
             sessions,
+            has_commands: true,
             machine: machine
                 .map_err(|it| invalid(format!("it holds no state of {name:?}: {it}")))?,
         })

@@ -73,7 +73,7 @@ impl Leading {
         let full = |_| RequestError::Unavailable("too many writes are uncommitted".into());
         let permit = timeout(self.timeout / 2, room).await.map_err(full)??;
         let mut term = Term::current(raft);
-        self.check_leading()?;
+        self.local.may_propose().await.map_err(RequestError::of)?;
         let proposal = raft.client_write_ff(payload).await;
         let proposal = proposal.map_err(RequestError::stopped)?;
         // The entry keeps its part of the window even if the caller stops waiting.

@@ -34,39 +34,27 @@ impl Program for Application {
         self.encoded.clone()
     }
 
-    fn check_peer(&self, theirs: Option<&Schema>) -> Result<(), String> {
-        let limit = last_stage(theirs);
-        if limit < *self.stage.borrow() {
-            return Err(format!(
-                "it {}, which the cluster has left behind",
-                describe(limit)
-            ));
+    fn check_peer(&self, theirs: &Schema) -> Result<(), String> {
+        if theirs.newest() < self.stage.borrow().version() {
+            let runs = describe(theirs.newest());
+            return Err(format!("it {runs}, which the cluster has left behind"));
         }
-        theirs.map_or(Ok(()), |it| self.schema.check_member(it))
+        self.schema.check_member(theirs)
     }
-}
-
-/// Returns the last stage that the program with this schema can read.
-pub(super) fn last_stage(schema: Option<&Schema>) -> Stage {
-    schema.map_or(Stage::Bare, |it| Stage::Version(it.newest()))
 }
 
 /// Fails unless the leader, whose program has these versions, can read a stage.
 pub(super) fn check_known(versions: &Versions, needs: Stage) -> Result<(), RequestError> {
-    let limit = Stage::Version(versions.newest());
-    match needs <= limit {
+    match needs.version() <= versions.newest() {
         true => Ok(()),
         false => Err(RequestError::NotUpgraded(format!(
             "the leader {}",
-            describe(limit)
+            describe(versions.newest())
         ))),
     }
 }
 
-/// Returns what a node does whose program reads no later stage.
-pub(super) fn describe(limit: Stage) -> String {
-    match limit {
-        Stage::Bare => "runs an earlier release of aqueduct".into(),
-        Stage::Version(version) => format!("runs version {version} of the state machine"),
-    }
+/// Returns what a node does whose program has no later version.
+pub(super) fn describe(version: usize) -> String {
+    format!("runs version {version} of the state machine")
 }

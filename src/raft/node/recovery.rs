@@ -176,6 +176,7 @@ impl Restorable for Node<'_> {
             applied: Applied { last, members },
             stage: content.head.stage,
             sessions: Sessions::default(),
+            has_commands: true,
             machine: content.machine,
         };
         let (cluster, versions) = (self.me.cluster, self.versions.clone());

@@ -119,7 +119,8 @@ impl Running {
         };
         let service = NodeService::new(leading.clone());
         let server = RaftServer::start(listener, net.hello(), limits, service);
-        if config.members.keys().next() == Some(&id) {
+        let founder = config.members.keys().next().copied().unwrap_or(id);
+        if founder == id {
             let members = config
                 .members
                 .iter()
@@ -127,6 +128,10 @@ impl Running {
             let members = members.collect();
             // This fails only if Raft stops, which `failure` reports.
             tasks.spawn(async move { drop(net.initialize(&raft, members).await) });
+        } else if raft.data_metrics().borrow().last_log.is_none() {
+            tracing::info!(
+                "waiting for node {founder} to create the cluster, or to be added to it"
+            );
         }
         Ok(Running {
             config,

@@ -36,6 +36,8 @@ pub(super) struct State {
     pub(super) applied: Applied,
     pub(super) stage: Stage,
     pub(super) sessions: Sessions,
+    /// False only if it is known that no command has been applied.
+    pub(super) has_commands: bool,
     /// It has the version of `stage`.
     pub(super) machine: Box<dyn Machine>,
 }
@@ -46,6 +48,7 @@ impl State {
             applied: Applied::default(),
             stage: Stage::Bare,
             sessions: Sessions::default(),
+            has_commands: false,
             machine: (versions.first().default)(),
         }
     }
@@ -104,6 +107,7 @@ impl State {
         if version != self.stage.version() {
             return Ok(Outcome::Outdated);
         }
+        self.has_commands = true;
         let index = self.applied.index();
         let response = self
             .machine
@@ -121,6 +125,7 @@ impl Clone for State {
             applied: self.applied.clone(),
             stage: self.stage,
             sessions: self.sessions.clone(),
+            has_commands: self.has_commands,
             machine: self.machine.duplicate(),
         }
     }

@@ -47,4 +47,15 @@ pub enum RestoreError<B, N> {
         /// Why it gave no status.
         why: String,
     },
+    /// A node of another founding runs with a member's ID and address. Nothing was written.
+    #[error(
+        "node {id} at {address} belongs to a cluster that was created, restored or recovered separately; \
+         to replace that cluster with this node's data, stop its nodes first, and keep their directories"
+    )]
+    OtherFounding {
+        /// The member's ID.
+        id: u64,
+        /// The address at which the node runs.
+        address: String,
+    },
 }

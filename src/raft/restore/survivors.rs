@@ -20,6 +20,18 @@ pub struct Survivor {
     pub last: (u64, u64),
 }
 
+impl Survivor {
+    /// Returns whether the other node is known to hold the data of another founding.
+    fn is_foreign(&self, other: &Survivor) -> bool {
+        match (self.founding_id, other.founding_id) {
+            (Some(ours), Some(theirs)) => ours != theirs,
+            // A node gets the ID along with its entries, so this is a restore that has not run yet.
+            (Some(_), None) => other.last > self.last,
+            (None, _) => false,
+        }
+    }
+}
+
 /// Asks the other members at each of their addresses, and returns the lost ones that are silent.
 pub(super) async fn check_needed<'a, B, N, F: Future<Output = Probe<Survivor>>>(
     ours: Survivor,
@@ -52,6 +64,9 @@ pub(super) async fn check_needed<'a, B, N, F: Future<Output = Probe<Survivor>>>(
             if theirs.founding_id != ours.founding_id {
                 continue;
             }
+        } else if ours.is_foreign(&theirs) {
+            let address = address.to_owned();
+            return Err(RestoreError::OtherFounding { id, address });
         }
         answered.insert(theirs.id);
         if theirs.is_leading {

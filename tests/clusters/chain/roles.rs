@@ -62,6 +62,7 @@ const NODE_METHODS: &[Method] = &[
     (0x0109, "CAMPAIGN", NamedNode),
     (0x010a, "RESERVE", NamedNode),
     (0x010b, "APPEND_AHEAD", NamedNode),
+    (0x010d, "REMOVAL", NamedNode),
     (0x0200, "WRITE", Unlisted),
     (0x0201, "READ", Reader),
     (0x0202, "READ_INDEX", Reader),
@@ -72,9 +73,11 @@ const NODE_METHODS: &[Method] = &[
     (0x0207, "LEADER", Reader),
     (0x0208, "REPORT", Reader),
     (0x0209, "BACKUP", Admin),
+    (0x020a, "MEMBER_STATE", Admin),
     (0x0280, "forwarded WRITE", Unlisted),
     (0x0283, "forwarded RENEW", Unlisted),
     (0x0286, "forwarded MEMBERS", Admin),
+    (0x028a, "forwarded MEMBER_STATE", Admin),
 ];
 
 /// A chain has no reader or administrator roles, so it treats those of the store as ordinary
@@ -314,7 +317,7 @@ fn request_of(node: u64, method: &str) -> Option<Vec<u8>> {
         }),
         "SNAPSHOT" => with_length(&encode(&(vote, meta))),
         "CAMPAIGN" => encode(&(vote, 1_u8)),
-        "IDENTIFY" | "RESERVE" => return None,
+        "IDENTIFY" | "RESERVE" | "REMOVAL" => return None,
         _ => panic!("say whether {method} carries a vote"),
     })
 }

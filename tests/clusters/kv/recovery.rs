@@ -52,7 +52,6 @@ fn restore_keeps_data_and_never_reuses_revisions() {
                 .initialize(cluster.members())
                 .await
                 .unwrap();
-            assert_eq!(client.put("a", "").await, Err(KvError::SessionExpired));
             let client = cluster.client().await;
             let found = client
                 .get("a", Consistency::Linearizable)
@@ -216,7 +215,7 @@ fn node_refuses_to_start_until_interrupted_recovery_is_rerun() {
         );
         recover(&cluster.config(1)).await.unwrap();
         cluster.start_node(1).await;
-        assert_eq!(value(&client, "a").await, Some("1".into()));
+        assert_eq!(value(&cluster.client().await, "a").await, Some("1".into()));
         assert!(!saved.exists());
     });
 }

@@ -8,7 +8,7 @@ use aqueduct_kv::internal::override_address;
 use aqueduct_kv::{ClientConfig, Cmd, Consistency, Expect, KvClient, KvError, restore};
 use aqueduct_testkit::relay::{Impairments, Relay};
 
-use crate::kv::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run, value};
+use crate::kv::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run, until, value};
 use crate::kv::members::silent_socket;
 use crate::kv::mode;
 
@@ -154,7 +154,7 @@ fn slow_write_stays_with_a_leader_that_has_two_addresses() {
 }
 
 #[test]
-fn client_follows_a_restore_from_a_listed_node_to_an_unlisted_leader() {
+fn after_a_restore_only_a_new_client_finds_the_unlisted_leader() {
     run(async {
         let mut cluster = Cluster::start().await;
         let listed = cluster.leader().await % 3 + 1;
@@ -173,9 +173,13 @@ fn client_follows_a_restore_from_a_listed_node_to_an_unlisted_leader() {
         for id in 1..=3 {
             cluster.start_node(id).await;
         }
-        let revoke = Cmd::LeaseRevoke { id: 1, term: None };
-        client.execute(revoke).await.unwrap();
-        assert_eq!(value(&client, "a").await, Some("1".into()));
+        let new = connect(&[cluster.addresses[&listed]]).await;
+        assert_eq!(value(&new, "a").await, Some("1".into()));
+        for node in cluster.nodes.values() {
+            until(|| node.report().founding_id.is_some()).await;
+        }
+        let old = client.execute(Cmd::LeaseRevoke { id: 1, term: None }).await;
+        assert!(matches!(old, Err(KvError::OtherFounding { .. })), "{old:?}");
     });
 }
 

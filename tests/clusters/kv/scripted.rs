@@ -22,6 +22,7 @@ use crate::kv::cluster::{CLUSTER, STEP_TIMEOUT, run};
 
 const WRITE: u16 = 0x0200;
 const READ: u16 = 0x0201;
+const REPORT: u16 = 0x0208;
 
 /// Starts a server that responds with `script`, and returns its address.
 async fn serve(script: fn(&CallCx, &[u8]) -> Bytes) -> String {
@@ -39,7 +40,9 @@ async fn serve_unless(is_stuck: fn(&[u8]) -> bool, script: fn(&CallCx, &[u8]) ->
         ..Hello::default()
     };
     let answer = move |cx: CallCx, body: Bytes| async move {
-        if is_stuck(&body) {
+        if cx.method == REPORT {
+            return Ok(report());
+        } else if is_stuck(&body) {
             std::future::pending::<()>().await;
         }
         Ok(script(&cx, &body))
@@ -51,6 +54,24 @@ async fn serve_unless(is_stuck: fn(&[u8]) -> bool, script: fn(&CallCx, &[u8]) ->
 
 fn done(answer: impl serde::Serialize) -> Bytes {
     Postcard.encode(&(0_u8, answer)).unwrap()
+}
+
+/// Returns the report of a leader, whose founding ID a client asks for.
+fn report() -> Bytes {
+    let (none, leader) = (Vec::<u8>::new(), Some(1_u64));
+    let status = (
+        1_u64, "Leader", 1_u64, leader, leader, 1_u64, leader, &none, &none, true, 0_u64,
+    );
+    done((
+        status,
+        1_u64,
+        Some(7_u128),
+        true,
+        None::<&str>,
+        &none,
+        [0_u64; 4],
+        None::<Duration>,
+    ))
 }
 
 fn invalid(why: &str) -> Bytes {

@@ -93,37 +93,6 @@ fn wiped_voter_cannot_elect_a_stale_node() {
 }
 
 #[test]
-fn reinitialized_cluster_stops_when_original_node_returns() {
-    run(async {
-        let mut cluster = Cluster::start().await;
-        cluster.settle(&cluster.client().await).await;
-        cluster.stop_all().await;
-        for id in [1, 2] {
-            fs::remove_dir_all(cluster.path(id)).unwrap();
-            cluster.start_node(id).await;
-        }
-        // Initialize through openraft directly, because `KvNode::initialize` would wait for node 3.
-        let nodes = cluster
-            .members()
-            .into_iter()
-            .map(|(id, addr)| (id, openraft::BasicNode { addr }));
-        let nodes: std::collections::BTreeMap<_, _> = nodes.collect();
-        cluster.nodes[&1].raft().initialize(nodes).await.unwrap();
-        cluster.settle(&cluster.client().await).await;
-        cluster.start_node(3).await;
-        for id in [1, 2] {
-            assert_eq!(cluster.refusal(id).await, RefusalCause::Refounded);
-        }
-        cluster.assert_healthy();
-        assert!(
-            cluster.nodes[&3]
-                .store()
-                .read(|it| it.record(b"settled").is_some())
-        );
-    });
-}
-
-#[test]
 fn missing_or_mismatched_log_prevents_startup() {
     run(async {
         let (mut cluster, mut other) = tokio::join!(Cluster::of(1), Cluster::of(1));

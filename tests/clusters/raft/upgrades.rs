@@ -1,6 +1,5 @@
-//! Rolling upgrades of the state machine, and from a release without sessions.
+//! Rolling upgrades of the state machine.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -10,7 +9,7 @@ use aqueduct::tokio::Endpoint;
 use aqueduct_raft::{
     NodeConfig, PeerIdentity, RaftNet, RaftNode, RaftProfile, RedbLog, RequestError, StateMachine,
 };
-use openraft::{BasicNode, Raft};
+use openraft::Raft;
 use tokio::sync::watch;
 
 use super::machine::Machine;
@@ -172,74 +171,44 @@ fn a_leader_with_the_old_version_says_so() {
 }
 
 #[test]
-fn a_new_cluster_reaches_the_newest_version_without_an_absent_member() {
+fn a_new_cluster_waits_for_all_members_and_begins_with_the_newest_version() {
     run(async {
         let (parent, members) = (tempfile::tempdir().unwrap(), addresses(3));
         let start = |id| RaftNode::<Tally>::start(config(id, &members, parent.path()));
         let nodes = [start(1).await.unwrap(), start(2).await.unwrap()];
-        assert_eq!(nodes[1].read(&Query::Additions).await, Ok(0));
+        until(|| nodes[0].status().unwrap().waiting_for == [3]).await;
+        assert_eq!(nodes[1].status().unwrap().waiting_for, [1]);
+        // Node 3 stays only until the cluster exists, which is before its first election.
+        let third = start(3).await.unwrap();
+        while nodes[0].status().unwrap().voters.is_empty() {
+            tokio::task::yield_now().await;
+        }
+        drop(third);
         assert_eq!(nodes[1].submit(&Command::Add(-1)).await, Ok(Reply::Sum(-1)));
+        assert_eq!(nodes[1].read(&Query::Additions).await, Ok(1));
+        assert!(nodes[0].status().unwrap().waiting_for.is_empty());
     });
 }
 
-/// Node 1 stands in for a release without sessions: it has openraft's own entries, which hold a
-/// string, and serves only Raft's calls. A command below 128 is encoded like one such character.
+/// Node 2 stands in for a release before 0.2.0, which has no record of its types.
 #[test]
-fn a_member_of_an_earlier_release_gets_only_what_it_can_read() {
+fn a_member_of_too_old_a_release_is_named() {
     run(async {
-        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(3));
-        let start = |id| RaftNode::<first::Tally>::start(config(id, &members, parent.path()));
-        let nodes = [start(2).await.unwrap(), start(3).await.unwrap()];
+        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(2));
         let cluster = u128::from(crc32c::crc32c(first::Tally::NAME.as_bytes())) << 64;
-        let me = PeerIdentity::of(cluster, &1_u64).unwrap();
-        std::fs::create_dir(parent.path().join("1")).unwrap();
-        let log = RedbLog::open(parent.path().join("1/log.redb"), &me).unwrap();
-        let endpoint = Endpoint::bind(&members[0].1).await.unwrap();
+        let me = PeerIdentity::of(cluster, &2_u64).unwrap();
+        let log = RedbLog::open(parent.path().join("log.redb"), &me).unwrap();
+        let endpoint = Endpoint::bind(&members[1].1).await.unwrap();
         let listener = endpoint.listen().unwrap();
         let net = RaftNet::builder(endpoint, me).log(&log).build().unwrap();
-        let (settings, machine) = (
-            RaftProfile::lan().config("old").unwrap(),
-            Machine::default(),
-        );
-        let raft = Raft::new(1, Arc::new(settings), net.clone(), log, machine.clone());
-        let raft = raft.await.unwrap();
-        let server = net.serve(listener, raft.clone());
-        let voters = members.iter().map(|(id, it)| (*id, BasicNode::new(it)));
-        net.initialize(&raft, BTreeMap::from_iter(voters))
-            .await
-            .unwrap();
+        let settings = Arc::new(RaftProfile::lan().config("old").unwrap());
+        let raft = Raft::new(2, settings, net.clone(), log, Machine::default());
+        let _server = net.serve(listener, raft.await.unwrap());
 
-        let why = "node 1 runs an earlier release";
-        until_held_back(why, || nodes[0].submit(&1)).await;
-        let read = nodes[0].read(&()).await;
-        assert!(
-            matches!(read, Err(RequestError::NotLeader(_)) | Ok(0)),
-            "{read:?}"
-        );
-        while raft.current_leader().await.is_none_or(|id| id == 1) {
-            net.hand_over(&raft).await;
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        for node in &nodes {
-            until_held_back(why, || node.submit(&1)).await;
-        }
-        for node in nodes.iter().cycle() {
-            match node.write(&65).await {
-                Err(error) if !error.maybe_applied() => {
-                    tokio::time::sleep(Duration::from_millis(20)).await
-                }
-                _ => break,
-            }
-        }
-        until(|| machine.holds(&["A".into()])).await;
-        for node in &nodes {
-            assert_eq!(node.read(&()).await, Ok(65));
-        }
-
-        raft.shutdown().await.unwrap();
-        drop((raft, net, server));
-        until_held_back("node 1", || nodes[0].submit(&1)).await;
-        let upgraded = start(1).await.unwrap();
-        assert_eq!(once_upgraded(|| upgraded.submit(&1)).await, 66);
+        let node = RaftNode::<first::Tally>::start(config(1, &members, parent.path())).await;
+        let node = node.unwrap();
+        let problem = || node.status().unwrap().problems.remove(&2);
+        until(|| problem().is_some_and(|it| it.contains("upgrade the cluster to 0.2.0 first")))
+            .await;
     });
 }

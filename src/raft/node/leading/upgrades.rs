@@ -9,7 +9,8 @@ use tokio::task::JoinSet;
 use super::Leading;
 use crate::local::Term;
 use crate::node::entry::{Operation, Payload, Stage};
-use crate::node::program::{describe, last_stage};
+use crate::node::error::RequestError;
+use crate::node::program::describe;
 
 /// How often a leader asks the members while one of them holds the cluster back.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -42,26 +43,44 @@ impl Leading {
     }
 
     async fn upgrade_to(&self, newest: Stage) {
-        // The leader of the first term has just created the cluster. A member that was absent has no
-        // data, and will be compared when it arrives.
-        let vote = self.local.raft.server_metrics().borrow().vote;
-        let mut skips_absent = vote.leader_id().get_term() == 1;
         loop {
-            let obstacle = self.slowest_member(std::mem::take(&mut skips_absent)).await;
-            let obstacle = obstacle.filter(|(limit, _)| *limit < newest);
-            let next = obstacle.as_ref().map_or(newest, |(limit, _)| *limit);
-            if self.obstacle.send_replace(obstacle.clone()) != obstacle
-                && let Some((_, why)) = obstacle
+            // The next round repeats a step that has failed.
+            if let Ok(next) = self.next_stage(newest).await
+                && next > *self.store.stage.borrow()
             {
-                tracing::info!(why, "the cluster cannot be upgraded yet");
-            }
-            if next > *self.store.stage.borrow() {
                 let upgrade = Payload::V1(Operation::Upgrade(next.version()));
-                // The next round repeats it after a failure.
-                let _ = self.propose(upgrade).await;
+                if self.propose(upgrade).await.is_ok() {
+                    continue;
+                }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns the last stage that the cluster may enter, and records what keeps it from `newest`.
+    async fn next_stage(&self, newest: Stage) -> Result<Stage, RequestError> {
+        let is_bare = *self.store.stage.borrow() == Stage::Bare;
+        if is_bare && (newest == Stage::FIRST || self.has_commands().await?) {
+            return Ok(Stage::FIRST);
+        }
+        // A new cluster has nothing to go back to, so a member that is down does not hold it up.
+        let obstacle = self.slowest_member(is_bare).await;
+        let obstacle = obstacle.filter(|(limit, _)| *limit < newest);
+        if self.obstacle.send_replace(obstacle.clone()) != obstacle
+            && let Some((_, why)) = &obstacle
+        {
+            tracing::info!(why, "the cluster cannot be upgraded yet");
+        }
+        Ok(obstacle.map_or(newest, |(limit, _)| limit))
+    }
+
+    /// Returns whether the log has a command. None is added before the first upgrade.
+    async fn has_commands(&self) -> Result<bool, RequestError> {
+        self.local
+            .wait_applied(self.read_index(Stage::Bare).await?)
+            .await;
+        let state = self.store.state().await.map_err(RequestError::stopped)?;
+        Ok(state.has_commands)
     }
 
     /// Asks the other members, and returns the last stage that all can read, and who sets that limit.
@@ -72,11 +91,14 @@ impl Leading {
             asking.spawn(async move {
                 match net.schema_of(&id, &address).await {
                     Ok(schema) => {
-                        let limit = last_stage(schema.as_ref());
-                        Some((limit, format!("node {id} {}", describe(limit))))
+                        let version = schema.newest();
+                        Some((
+                            Stage::Version(version),
+                            format!("node {id} {}", describe(version)),
+                        ))
                     }
                     Err(_) if skips_absent => None,
-                    Err(why) => Some((Stage::Bare, format!("node {id} cannot be asked: {why}"))),
+                    Err(why) => Some((Stage::FIRST, format!("node {id} cannot be asked: {why}"))),
                 }
             });
         }

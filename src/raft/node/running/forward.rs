@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use aqueduct_rpc::msg::{Codec, Postcard, RpcError, code};
+use aqueduct_rpc::msg::{Codec, Postcard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -13,7 +13,6 @@ use crate::local::Leader;
 use crate::net::Errand;
 use crate::node::entry::{Operation, Outcome, Payload, Stage};
 use crate::node::error::RequestError;
-use crate::node::program::describe;
 use crate::node::protocol::{PROPOSE, READ_INDEX, Reply};
 
 /// What the attempts of one request have found.
@@ -24,8 +23,6 @@ struct Attempts(Mutex<Found>);
 struct Found {
     maybe_applied: bool,
     why: Option<String>,
-    /// The node that the last attempt went to, unless that was this one.
-    leader: Option<Leader>,
 }
 
 impl Running {
@@ -106,18 +103,12 @@ impl Running {
             self.leading.check_running()
         };
         let result = timeout(self.config.timeout, catching_up).await;
-        let mut found = attempts.lock();
-        match (result, found.leader.take()) {
-            // Such a leader serves the read itself.
-            (Ok(Err(RequestError::NotUpgraded(_))), Some(leader)) if needs == Stage::Bare => {
-                Err(RequestError::NotLeader(leader))
-            }
-            (Ok(result), _) => result,
-            (Err(_), _) => {
-                let why = found.why.take().unwrap_or("the read timed out".into());
-                Err(RequestError::Unavailable(why))
-            }
-        }
+        result.unwrap_or_else(|_| {
+            let why = attempts.lock().why.take();
+            Err(RequestError::Unavailable(
+                why.unwrap_or("the read timed out".into()),
+            ))
+        })
     }
 
     /// Serves a request with `here` while this node leads, and otherwise calls the leader.
@@ -129,7 +120,7 @@ impl Running {
     ) -> Result<T, RequestError> {
         let attempt = || async {
             let result = match self.leading.check_leading() {
-                Ok(()) => attempts.make(None, here()).await,
+                Ok(()) => attempts.make(here()).await,
                 Err(RequestError::NotLeader(leader)) => self.forward(leader, call, attempts).await,
                 Err(error) => Err(error),
             };
@@ -159,16 +150,13 @@ impl Running {
         let body = Postcard.encode(request).map_err(RequestError::invalid)?;
         let calling = async {
             let response = link.call(method, body).await.map_err(|error| match error {
-                RpcError::Remote(it) if it.code == code::UNKNOWN_METHOD => {
-                    RequestError::NotUpgraded(format!("node {id} {}", describe(Stage::Bare)))
-                }
                 error if error.maybe_executed() => RequestError::Unknown(failed(&error)),
                 error => RequestError::Unavailable(failed(&error)),
             })?;
             let reply = Postcard.decode::<Reply<T>>(&response);
             Ok(reply.map_err(|it| RequestError::Unknown(failed(&it)))??)
         };
-        attempts.make(Some(leader), calling).await
+        attempts.make(calling).await
     }
 }
 
@@ -176,10 +164,8 @@ impl Attempts {
     /// Runs an attempt. If it is cancelled, it may have taken effect.
     async fn make<T>(
         &self,
-        leader: Option<Leader>,
         attempt: impl Future<Output = Result<T, RequestError>>,
     ) -> Result<T, RequestError> {
-        self.lock().leader = leader;
         let before = std::mem::replace(&mut self.lock().maybe_applied, true);
         let result = attempt.await;
         self.lock().maybe_applied = before || result.as_ref().is_err_and(|it| it.maybe_applied());

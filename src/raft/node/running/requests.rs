@@ -87,8 +87,12 @@ pub struct NodeStatus {
     /// log. The first is 0, and each [`Upgrade`](crate::Upgrade) adds one.
     pub version: usize,
     /// Why this node cannot replicate to a member, unless another node leads. Under its own ID, a node
-    /// reports that it cannot store a snapshot, or that the cluster knows it at another address.
+    /// reports that it was removed, that it cannot store a snapshot, or that the cluster knows it at
+    /// another address.
     pub problems: BTreeMap<u64, String>,
+    /// The members that a node without data waits for. The one with the lowest ID waits for those that
+    /// have not answered, and the others wait for it to create the cluster, or for a leader to add them.
+    pub waiting_for: Vec<u64>,
 }
 
 impl Running {
@@ -133,11 +137,8 @@ impl Running {
     pub(in crate::node) fn local_state(&self) -> Served<'_, MappedMutexGuard<'_, State>> {
         self.runtime.enter(self.state_after(async {
             self.leading.check_running()?;
-            let why = "this node is not a member; it was removed, or has not joined yet";
-            match self.leading.local.is_member() {
-                true => Ok(()),
-                false => Err(RequestError::Unavailable(why.into())),
-            }
+            let checked = self.leading.local.check_local_read();
+            checked.map_err(RequestError::Unavailable)
         }))
     }
 
@@ -211,6 +212,15 @@ impl Running {
         })
     }
 
+    fn waiting_for(&self) -> Vec<u64> {
+        let local = &self.leading.local;
+        match self.config.members.keys().next() {
+            _ if local.raft.data_metrics().borrow().last_log.is_some() => Vec::new(),
+            Some(founder) if *founder != local.id => vec![*founder],
+            _ => local.net.awaited(),
+        }
+    }
+
     pub(in crate::node) fn status(&self) -> Result<NodeStatus, RequestError> {
         self.leading.check_running()?;
         let (local, leader, members) = (
@@ -219,14 +229,7 @@ impl Running {
             self.leading.local.members(),
         );
         let data = local.raft.data_metrics().borrow().clone();
-        let peers = members.nodes().map(|(id, _)| id).chain(
-            self.config
-                .members
-                .keys()
-                .filter(|_| data.last_log.is_none()),
-        );
-        let problem = |id: &u64| Some((*id, local.current_health(*id)?.problem?));
-        let unstored = local.net.snapshot_problem().map(|it| (local.id, it));
+        let problems = local.problems().into_iter().map(|it| (it.id, it.text));
         let known_at = members.get_node(&local.id).map(|it| &it.addr);
         let misplaced = known_at
             .filter(|it| leader.is_none() && **it != self.config.members[&local.id])
@@ -246,11 +249,8 @@ impl Running {
             applied_index: data.last_applied.map_or(0, |id| id.index),
             purged_index: data.purged.map_or(0, |id| id.index),
             version: self.versions().0,
-            problems: peers
-                .filter_map(problem)
-                .chain(unstored)
-                .chain(misplaced)
-                .collect(),
+            problems: problems.chain(misplaced).collect(),
+            waiting_for: self.waiting_for(),
         })
     }
 }

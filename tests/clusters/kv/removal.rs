@@ -1,0 +1,76 @@
+//! Tests members that are removed or moved without taking part in it.
+
+use std::time::Duration;
+
+use aqueduct_kv::{Consistency, KvError};
+
+use super::foundings::reader;
+use crate::kv::cluster::{Cluster, run, until, value};
+
+#[test]
+fn a_node_that_missed_its_removal_serves_no_read_until_it_is_added_again() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let client = cluster.client().await;
+        cluster.start_node(4).await;
+        client.add_learner(4, &cluster.members()[&4]).await.unwrap();
+        cluster.settle(&client).await;
+        for id in [3, 4] {
+            cluster.stop_node(id).await;
+        }
+        client.change_membership(vec![1, 2]).await.unwrap();
+        client.remove_learner(4).await.unwrap();
+        client.put("settled", "later").await.unwrap();
+
+        for id in [3, 4] {
+            cluster.start_node(id).await;
+            let (node, address) = (&cluster.nodes[&id], &cluster.members()[&id]);
+            let is_removed = || node.report().problems.iter().any(|it| it.id == id);
+            until(is_removed).await;
+            let reader = reader(vec![address.clone()], Duration::from_secs(1));
+            let read = reader.get("settled", Consistency::Eventual).await;
+            assert!(matches!(read, Err(KvError::Unavailable { .. })), "{read:?}");
+
+            client.add_learner(id, address).await.unwrap();
+            until(|| !is_removed()).await;
+            let reader = cluster.client_near(Some(id)).await;
+            node.store().wait_applied(reader.token()).await;
+            let read = reader.get("settled", Consistency::Eventual).await.unwrap();
+            assert_eq!(read.unwrap().value, "later");
+        }
+    });
+}
+
+#[test]
+fn a_leader_whose_address_is_changed_before_it_moves_hands_over() {
+    run(async {
+        let cluster = Cluster::start().await;
+        let client = cluster.client().await;
+        cluster.settle(&client).await;
+        let leader = cluster.leader().await;
+        let unused = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = unused.local_addr().unwrap().to_string();
+        client.set_address(leader, &address).await.unwrap();
+        let follower = cluster.members()[&(leader % 3 + 1)].clone();
+        let outside = reader(vec![follower], Duration::from_secs(20));
+        assert_eq!(value(&outside, "settled").await, Some("yes".into()));
+        client.put("settled", "still").await.unwrap();
+    });
+}
+
+#[test]
+fn an_address_at_which_another_node_runs_is_refused() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let client = cluster.client().await;
+        cluster.start_node(5).await;
+        let address = &cluster.members()[&5];
+        for (id, result) in [
+            (4, client.add_learner(4, address).await),
+            (3, client.set_address(3, address).await),
+        ] {
+            let why = format!("{address} is the address of node 5, not of node {id}");
+            assert_eq!(result, Err(KvError::Invalid(why)));
+        }
+    });
+}
