@@ -5,6 +5,7 @@ mod backup;
 mod connections;
 mod founding;
 mod lease;
+mod list;
 mod members;
 mod probe;
 mod router;
@@ -398,7 +399,7 @@ impl KvClient {
     /// Reads one page of the keys that start with `prefix`. If a key is passed as `after`, the page
     /// begins with the first key that follows it.
     ///
-    /// Later pages may be from later revisions.
+    /// Later pages may be from later revisions. [`KvClient::list`] reads all keys at one.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -444,10 +445,20 @@ impl KvClient {
         prefix: impl Into<Bytes>,
         after: u64,
     ) -> Result<(Vec<super::Event>, u64), KvError> {
+        let wait = self.shared.router.timeout() / 2;
+        self.watch_for(prefix.into(), after, wait).await
+    }
+
+    /// Like [`KvClient::watch`], and waits this long for an event.
+    async fn watch_for(
+        &self,
+        prefix: Bytes,
+        after: u64,
+        wait: Duration,
+    ) -> Result<(Vec<super::Event>, u64), KvError> {
         let router = &self.shared.router;
-        let wait = router.timeout() / 2;
         let watch = Watch {
-            prefix: prefix.into(),
+            prefix,
             after,
             wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
         };

@@ -10,8 +10,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 
-use crate::durable::sync_name;
-use crate::private::private_file;
+use crate::scratch::Scratch;
 
 /// The first bytes of a file, which tell its kind.
 pub type Magic = [u8; 4];
@@ -19,6 +18,8 @@ pub type Magic = [u8; 4];
 /// The format version of a backup.
 pub const BACKUP_VERSION: u16 = 1;
 const HEADER_BYTES: usize = 26;
+/// The longest sequence of symbolic links that is followed, as on Linux.
+const LINKS_MAX: usize = 40;
 
 /// An error from reading the header of a backup.
 #[derive(Debug, thiserror::Error)]
@@ -67,14 +68,13 @@ pub fn read_backup_header(kind: Magic, input: &mut impl Read) -> Result<Option<u
 /// A backup that is being written. It replaces its destination only once it is complete.
 #[derive(Debug)]
 pub struct Draft {
-    path: PathBuf,
     destination: PathBuf,
-    /// The temporary file.
-    pub file: File,
+    scratch: Scratch,
 }
 
 impl Draft {
-    /// Fails if the destination exists and is neither empty nor a backup of this kind.
+    /// Fails if the destination exists and is neither empty nor a backup of this kind. A symbolic
+    /// link stands for its target.
     pub fn create(destination: &Path, kind: Magic) -> io::Result<Self> {
         if destination.try_exists()? {
             let metadata = fs::metadata(destination)?;
@@ -87,13 +87,16 @@ impl Draft {
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
             }
         }
-        let mut path = destination.as_os_str().to_owned();
-        path.push(format!(".{:08x}.part", getrandom::u32().unwrap_or(0)));
+        let destination = follow_links(destination)?;
         Ok(Draft {
-            file: private_file().create_new(true).open(&path)?,
-            path: path.into(),
-            destination: destination.to_owned(),
+            scratch: Scratch::beside(&destination)?,
+            destination,
         })
+    }
+
+    /// Returns the temporary file.
+    pub fn file(&self) -> &File {
+        &self.scratch.file
     }
 
     /// Fails if the destination holds a backup that this one is not known to continue. `origin` reads
@@ -107,9 +110,9 @@ impl Draft {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => return Ok(()),
         };
-        (&self.file).rewind()?;
+        self.file().rewind()?;
         let (cluster, revision) =
-            origin(&self.file).map_err(|it| io::Error::other(it.to_string()))?;
+            origin(self.file()).map_err(|it| io::Error::other(it.to_string()))?;
         let why = match origin(&old) {
             Err(error) => format!("it holds a backup that cannot be compared ({error})"),
             Ok((old @ Some(_), _)) if old != cluster => {
@@ -126,15 +129,22 @@ impl Draft {
 
     /// Moves the file to its destination, durably.
     pub fn publish(self) -> io::Result<()> {
-        self.file.sync_all()?;
-        fs::rename(&self.path, &self.destination)?;
-        sync_name(&self.destination)
+        self.scratch.persist(&self.destination)
     }
 }
 
-impl Drop for Draft {
-    fn drop(&mut self) {
-        // After `publish`, the temporary file no longer exists and this fails harmlessly.
-        let _ = fs::remove_file(&self.path);
+/// Returns the name of the file that `path` leads to, which need not exist yet.
+fn follow_links(path: &Path) -> io::Result<PathBuf> {
+    let mut target = path.to_owned();
+    for _ in 0..=LINKS_MAX {
+        if target.is_symlink() {
+            target = target.with_file_name(fs::read_link(&target)?);
+        } else if target.try_exists()? == path.try_exists()? {
+            return Ok(target);
+        } else {
+            // A link in /proc can lead to a deleted file.
+            break;
+        }
     }
+    Err(io::Error::other("it is a link to a file that has no name"))
 }

@@ -25,6 +25,7 @@ pub use crate::restore::{
     create_snapshot, probe, recover, restore,
 };
 pub use crate::schema::{InUse, Schema};
+pub use crate::scratch::Scratch;
 pub use crate::sessions::{ClientSession, Lookup, Sessions, Ticket};
 pub use crate::snapshots::{CURRENT, SnapshotDir, TempFile, Transfer, is_intact};
 pub use crate::wire::{APPEND, PRE_VOTE, SNAPSHOT, VOTE, is_client_compatible, wire_version};

@@ -108,6 +108,7 @@ mod reads;
 mod refusal;
 mod restore;
 mod schema;
+mod scratch;
 mod server;
 mod sessions;
 mod settings;

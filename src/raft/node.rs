@@ -286,7 +286,7 @@ impl<S: StateMachine> RaftNode<S> {
     ///
     /// The file is synced before it appears at `path`. It replaces an earlier backup of the same cluster,
     /// but no other file ([`io::ErrorKind::AlreadyExists`]). A restored cluster counts as another one.
-    /// On Unix, the file has mode 0600. The timeout does not limit the writing.
+    /// A symbolic link is followed. On Unix, the file has mode 0600. The timeout does not limit the writing.
     ///
     /// # Errors
     /// An error of the file system, or one that wraps the [`RequestError`] of a read.

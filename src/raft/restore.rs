@@ -195,7 +195,7 @@ pub async fn recover<R: Restorable>(
     let not_compared = check_needed(ours, others, lost, |at| node.probe(at)).await?;
     if !is_resumed {
         let draft = Draft::create(&saved, R::MAGIC)?;
-        write_through(&draft.file, |out| node.write(&content, out))?;
+        write_through(draft.file(), |out| node.write(&content, out))?;
         draft.publish()?;
     }
     drop(lock);

@@ -4,6 +4,7 @@
 //! Two checkers must agree that each client history is linearizable: `porcupine-rs`, which uses the
 //! search of Wing, Gong and Lowe, and our own, which tracks all possible states in one pass.
 
+mod backups;
 mod clients;
 pub(crate) mod cluster;
 mod conformance;
@@ -12,6 +13,7 @@ mod deposed;
 mod foundings;
 mod goodput;
 mod histories;
+mod list;
 mod members;
 mod operations;
 mod overload;

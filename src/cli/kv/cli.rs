@@ -214,7 +214,7 @@ pub(crate) enum Read {
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Print the keys with a prefix and their values, one per line
+    /// Print the keys with a prefix and their values at one revision, one per line
     List {
         #[arg(default_value = "")]
         prefix: String,
@@ -392,7 +392,12 @@ pub(crate) enum Recovery {
     /// backup with a higher revision, or one of another cluster. A restored or recovered cluster
     /// counts as another. On Unix, each backup has mode 0600, so if another user collects it,
     /// change the mode after each run.
+    ///
+    /// A symbolic link is followed. If the node fails during the transfer, another of --nodes
+    /// starts again. Standard output gets the backup only once it is complete and verified, so the
+    /// temporary directory (TMPDIR) needs room for it.
     Backup {
+        /// The file, or - for standard output
         file: PathBuf,
         #[command(flatten)]
         freshness: Freshness,

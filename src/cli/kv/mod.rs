@@ -3,6 +3,7 @@
 //! `docs/KV.md` has a quick start, and `docs/OPERATIONS.md` covers running a cluster.
 
 mod advice;
+mod backup;
 mod bench;
 mod chain_guard;
 mod cli;

@@ -9,6 +9,9 @@ use super::cli::Read;
 use crate::cluster::escape::{one_line, one_word};
 use crate::cluster::output::{Done, Output, record_json};
 
+const TOO_BUSY: &str = "the keys change faster than this host receives the changes, so they cannot \
+    be listed at one revision. Use a longer prefix, or run the command closer to the nodes";
+
 pub(crate) async fn run(command: Read, out: Output) -> Done {
     match command {
         Read::Get {
@@ -72,27 +75,22 @@ async fn get(
 async fn list(
     client: &KvClient,
     prefix: String,
-    mut consistency: Consistency,
+    consistency: Consistency,
     keys: bool,
     out: Output,
 ) -> Done {
-    let mut after = None;
-    loop {
-        let page = client.range(prefix.clone(), after, consistency).await?;
-        for (key, record) in &page.records {
-            let record = Some(record).filter(|_| !keys);
-            let text = record.map_or_else(|| one_line(key), |it| assignment(key, &it.value));
-            let mut object = record_json(key, record);
-            object["revision"] = page.applied_index.into();
-            out.print_escaped(&text, object)?;
-        }
-        if !page.has_more {
-            return Ok(());
-        }
-        after = page.records.last().map(|(key, _)| key.clone());
-        // Require later pages to be at least as recent as this one, whichever node serves them.
-        consistency = Consistency::Sequential(page.applied_index);
+    let found = match client.list(prefix, consistency).await {
+        Err(KvError::Compacted) => return Err(TOO_BUSY.into()),
+        found => found?,
+    };
+    for (key, record) in &found.records {
+        let record = Some(record).filter(|_| !keys);
+        let text = record.map_or_else(|| one_line(key), |it| assignment(key, &it.value));
+        let mut object = record_json(key, record);
+        object["revision"] = found.applied_index.into();
+        out.print_escaped(&text, object)?;
     }
+    Ok(())
 }
 
 async fn watch(client: &KvClient, prefix: String, after: Option<u64>, out: Output) -> Done {

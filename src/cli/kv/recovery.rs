@@ -17,18 +17,7 @@ pub(crate) async fn run(command: Recovery, out: Output) -> Done {
             file,
             freshness,
             nodes,
-        } => {
-            let written = nodes
-                .without_session()?
-                .backup(&file, freshness.into())
-                .await;
-            let file = file.display().to_string();
-            let revision = written.map_err(|error| format!("cannot back up to {file}: {error}"))?;
-            out.print(
-                format!("{file} holds revision {revision}"),
-                json!({ "file": file, "revision": revision }),
-            )
-        }
+        } => super::backup::run(nodes.without_session()?, &file, freshness.into(), out).await,
         Recovery::Restore {
             file,
             directory,

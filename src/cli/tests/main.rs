@@ -12,6 +12,8 @@
 #[cfg(unix)]
 mod allow;
 #[cfg(unix)]
+mod backup;
+#[cfg(unix)]
 mod cluster;
 #[cfg(unix)]
 mod control_plane;

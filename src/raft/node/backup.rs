@@ -64,7 +64,7 @@ impl Backup {
     pub(super) fn save(self, path: &Path) -> io::Result<()> {
         let named = |it: io::Error| io::Error::new(it.kind(), format!("{}: {it}", path.display()));
         let draft = Draft::create(path, MAGIC).map_err(named)?;
-        write(self.founding_id, &self.head, self.machine, &draft.file)?;
+        write(self.founding_id, &self.head, self.machine, draft.file())?;
         draft.check_is_successor(origin)?;
         draft.publish()
     }

@@ -28,11 +28,14 @@ fn a_backup_of_a_running_cluster_restores_onto_new_nodes_with_a_later_program() 
         let others = members.split_off(3);
         let nodes = start::<first::Tally>(&members, old.path()).await;
         let mut index = 0;
+        #[cfg(unix)]
+        std::os::unix::fs::symlink("target", &path).unwrap();
         for (writer, saver) in [(0, 1), (1, 2), (2, 0)] {
             once_upgraded(|| nodes[writer].submit(&10)).await;
             let before = std::mem::replace(&mut index, nodes[saver].backup(&path).await.unwrap());
             assert!(index > before);
         }
+        assert_eq!(path.is_symlink(), cfg!(unix));
         #[cfg(unix)]
         assert_eq!(
             std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o777,
@@ -69,7 +72,7 @@ fn a_backup_of_a_running_cluster_restores_onto_new_nodes_with_a_later_program() 
             );
             assert_eq!(fs::read(&path).unwrap(), before);
         }
-        assert_eq!(fs::read_dir(&files).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(&files).unwrap().count(), 2 + usize::from(cfg!(unix)));
     });
 }
 
