@@ -4,7 +4,7 @@
 
 use aqueduct::chain::internal::{
     Ack, Frame, FrameBuffer, Inventory, Offer, Overlap, Plan, Replica, Snapshot, State, Upward,
-    Watermark, Write, decode_value,
+    StoredWatermark, Write, decode_value,
 };
 use aqueduct::chain::{Chain, Member, Store};
 use aqueduct::msg::{Codec, Postcard};
@@ -15,7 +15,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         assert_eq!(Chain::decode(&chain.encode()), Ok(chain));
     }
     let _ = (
-        decode_value::<Watermark>(bytes),
+        decode_value::<StoredWatermark>(bytes),
         decode_value::<Inventory>(bytes),
     );
     // Add a valid magic number and checksum, without which random input would be rejected at once.

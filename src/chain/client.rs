@@ -1,11 +1,12 @@
 //! The client, which follows the membership and retries across failovers.
 
+mod follower;
+
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use aqueduct_kv::KvClient;
 use aqueduct_raft::internal::{ClientSession, Schema};
 use aqueduct_rpc::internal::{CallWindow, TaskClock, size_class};
 use aqueduct_rpc::msg::{Codec, Postcard, RpcError, code};
@@ -16,7 +17,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::control::Control;
+use self::follower::{Follower, Plane};
 use crate::error::ChainError;
 use crate::history::History;
 use crate::machine::{MESSAGE_BYTES_MAX, Outcome, StateMachine, Write};
@@ -77,8 +78,9 @@ pub enum ReadFrom {
 ///
 /// Clones share the connections and the session. See [`ChainNode`](crate::ChainNode) for an example.
 ///
-/// A client stays with its chain. If a member's address leads to another chain of the same name,
-/// the replica there refuses the client, unless either is of release 0.1.4.
+/// A client stays with its chain, also through a recovery and with a restored or new control plane.
+/// It never uses another chain of the same name, whether the control plane names that or a member's
+/// address leads to it. Its calls then fail with [`ChainError::Unavailable`], which says so.
 ///
 /// A command, query or answer that postcard cannot read fails with [`ChainError::Invalid`], and
 /// such a response with [`ChainError::Unknown`].
@@ -87,7 +89,7 @@ pub enum ReadFrom {
 ///
 /// A client runs up to 120 reads and 120 writes at once, of which 30 may exceed 64 KiB. Further
 /// calls wait, and their timeout includes that wait. Once a call has taken longer than its timeout,
-/// the client sends fewer at once until the overload ends, as [`KvClient`]
+/// the client sends fewer at once until the overload ends, as [`KvClient`](aqueduct_kv::KvClient)
 /// does with its writes. It too keeps at least one call of each size in flight, so it cannot help
 /// if there are too many busy clients.
 #[derive(Debug)]
@@ -99,6 +101,8 @@ pub struct ChainClient<S> {
 #[derive(Debug)]
 struct Shared {
     chain: watch::Receiver<Arc<Chain>>,
+    /// Whether the control plane has another chain of this name.
+    is_replaced: Arc<AtomicBool>,
     peers: Arc<Peers>,
     timeout: Duration,
     clock: TaskClock,
@@ -226,8 +230,12 @@ impl Shared {
         let name = ChainName::new(config.cluster, &config.chain).map_err(ChainError::Invalid)?;
         let mut kv = aqueduct_kv::ClientConfig::new(config.cluster);
         (kv.timeout, kv.transport) = (config.timeout, config.transport.clone());
-        let kv = KvClient::without_session(control, kv).map_err(ChainError::Control)?;
-        let control = Control::new(kv, &config.chain);
+        let plane = Plane {
+            addresses: control,
+            config: kv,
+            name: config.chain.clone(),
+        };
+        let control = plane.connect().map_err(ChainError::Control)?;
         let view = control.read().await.map_err(ChainError::Control)?;
         let chain = view.chain(machine).map_err(ChainError::Incompatible)?;
         let chain = chain.ok_or(ChainError::UnknownChain(config.chain))?;
@@ -236,10 +244,18 @@ impl Shared {
         let peers = Arc::new(Peers::new(name, config.transport, Vec::new()));
         peers.retain(&chain);
         let (publish, chain) = watch::channel(Arc::new(chain));
-        let mut follower = JoinSet::new();
-        follower.spawn(follow(control, view.rev, machine, publish, peers.clone()));
+        let (mut tasks, is_replaced) = (JoinSet::new(), Arc::<AtomicBool>::default());
+        let follower = Follower {
+            plane,
+            machine,
+            publish,
+            is_replaced: is_replaced.clone(),
+            peers: peers.clone(),
+        };
+        tasks.spawn(follower.run(control, view.rev));
         Ok(Shared {
             chain,
+            is_replaced,
             peers,
             timeout: config.timeout,
             clock: TaskClock::start(),
@@ -249,7 +265,7 @@ impl Shared {
             all_writes: Semaphore::new(CALLS_MAX.into()),
             read_latency: Mutex::default(),
             rotation: AtomicUsize::new(getrandom::u32().unwrap_or(0) as usize),
-            _follower: follower,
+            _follower: tasks,
         })
     }
 
@@ -325,6 +341,11 @@ impl Shared {
         // Another member can serve a read, but only the head can serve a write.
         let stall = (method == READ).then(|| read_stall(*self.read_latency(), self.timeout));
         for attempt in 0.. {
+            if self.is_replaced.load(Ordering::Relaxed) {
+                attempts.why = Some("the control plane now has another chain of this name".into());
+                sleep(PAUSE_MAX).await;
+                continue;
+            }
             let chain = chains.borrow_and_update().clone();
             let member = &chain.members[choose(&chain, attempt)];
             let began = self.clock.now();
@@ -371,30 +392,6 @@ fn read_stall(latency: Duration, timeout: Duration) -> Duration {
     latency
         .saturating_mul(2)
         .clamp(timeout / 3, timeout - timeout / 4)
-}
-
-/// Publishes each new membership.
-async fn follow(
-    control: Control,
-    mut rev: u64,
-    machine: &str,
-    publish: watch::Sender<Arc<Chain>>,
-    peers: Arc<Peers>,
-) {
-    loop {
-        control.changed(rev).await;
-        match control.read().await {
-            Ok(view) => {
-                rev = view.rev;
-                if let Ok(Some(chain)) = view.chain(machine) {
-                    peers.retain(&chain);
-                    publish.send_replace(Arc::new(chain));
-                }
-                sleep(PAUSE_MIN).await;
-            }
-            Err(_) => sleep(PAUSE_MAX).await,
-        }
-    }
 }
 
 impl Attempts {

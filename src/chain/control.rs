@@ -29,6 +29,9 @@ pub(crate) struct Control {
     watermark_key: Bytes,
 }
 
+/// A watermark, and the founding ID of the control plane to which it was written.
+pub type StoredWatermark = (Watermark, Option<u128>);
+
 /// A chain's keys as of one revision.
 #[derive(Debug, Default)]
 pub(crate) struct View {
@@ -81,6 +84,11 @@ impl Control {
         }
     }
 
+    /// Returns the founding ID of the control plane, which a restore or recovery changes.
+    pub(crate) fn founding_id(&self) -> Option<u128> {
+        aqueduct_kv::internal::founding_id(&self.kv)
+    }
+
     pub(crate) async fn read(&self) -> Result<View, KvError> {
         let (mut view, mut after) = (View::default(), None);
         let [types, data] = ["layout", "data"].map(|it| format!("{}{it}/", self.prefix));
@@ -119,8 +127,12 @@ impl Control {
         let key = self.watermark_key.clone();
         let stored = self.kv.get(key, Consistency::Linearizable).await?;
         Ok(match stored.map(|it| decode(&it.value)).transpose() {
-            Ok(watermark) => Ok(Evidence {
-                watermark,
+            Ok(stored) => Ok(Evidence {
+                // A restored control plane has missed what its head did after the backup.
+                watermark: stored.map(|(watermark, founding_id): StoredWatermark| Watermark {
+                    is_final: watermark.is_final && founding_id == self.founding_id(),
+                    ..watermark
+                }),
                 inventories: view.inventories.clone(),
             }),
             Err(error) => Err(format!(
@@ -148,7 +160,7 @@ impl Control {
                     .into(),
                 then: vec![Op::Put {
                     key: key(),
-                    value: encode(watermark),
+                    value: encode(&(watermark, self.founding_id())),
                     lease: None,
                 }],
                 els: vec![Op::Get { key: key() }],
@@ -234,5 +246,8 @@ impl Control {
 
 /// Returns whether every further call of the same kind fails with this error too.
 pub(crate) fn needs_new_client(error: &KvError) -> bool {
-    matches!(error, KvError::SessionExpired)
+    matches!(
+        error,
+        KvError::SessionExpired | KvError::OtherFounding { .. }
+    )
 }

@@ -4,6 +4,7 @@
 //! protocol, which the simulations drive.
 
 use crate::NodeConfig;
+pub use crate::control::StoredWatermark;
 pub use crate::history::{Offer, Overlap};
 pub use crate::machine::{Outcome, State, Write};
 pub use crate::membership::{Candidate, Evidence, Inventory, Stamp, Step, Wait, Watermark};

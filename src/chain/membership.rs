@@ -159,6 +159,9 @@ pub enum Wait {
          compare it with the other members (IDs {0:?})"
     )]
     Unconfirmed(Vec<u64>),
+    /// The members have seen later epochs than the record, so it may lack the last members.
+    #[error("the control plane has an earlier membership than the replicas, as after a restore")]
+    OldRecord,
     /// The chain still lists another process with this ID.
     #[error("waiting for the lease of another process with this replica ID to end")]
     IdInUse,

@@ -31,7 +31,8 @@ pub(crate) struct Peers {
     /// The ID of the chain that the replicas must belong to, once it is known.
     chain: Mutex<Option<u64>>,
     /// Keyed by lease ID, so that a restarted replica inherits neither a connection nor a backoff.
-    pools: Mutex<BTreeMap<u64, Pool>>,
+    /// A new control plane can give that ID to another replica, so each pool also has its member.
+    pools: Mutex<BTreeMap<u64, (Member, Pool)>>,
 }
 
 impl Peers {
@@ -57,7 +58,13 @@ impl Peers {
     pub(crate) fn retain(&self, chain: &Chain) {
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         let is_same = self.chain().replace(chain.id) == Some(chain.id);
-        pools.retain(|lease, _| is_same && chain.replicas().any(|it| it.lease == *lease));
+        let is_listed = |old: &Member| {
+            let key = (old.lease, old.id, &old.address);
+            chain
+                .replicas()
+                .any(|it| (it.lease, it.id, &it.address) == key)
+        };
+        pools.retain(|_, (member, _)| is_same && is_listed(member));
     }
 
     pub(crate) async fn connect(&self, to: &Member, class: Class) -> Result<RpcClient, RpcError> {
@@ -124,7 +131,8 @@ impl Peers {
     fn pool(&self, member: &Member) -> Pool {
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         let pool = pools.entry(member.lease);
-        pool.or_insert_with(|| self.new_pool(member)).clone()
+        let (_, pool) = pool.or_insert_with(|| (member.clone(), self.new_pool(member)));
+        pool.clone()
     }
 
     fn new_pool(&self, member: &Member) -> Pool {

@@ -263,6 +263,10 @@ impl KvClient {
         Ok(KvClient { shared })
     }
 
+    pub(crate) fn founding_id(&self) -> Option<u128> {
+        self.shared.router.founding_id()
+    }
+
     pub(crate) fn last_refusal(&self) -> Option<String> {
         self.shared.router.last_refusal()
     }

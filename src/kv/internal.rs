@@ -9,6 +9,11 @@ pub use crate::snapshot::{read_snapshot, write_snapshot};
 pub use crate::state::Applied;
 use crate::{KvClient, KvError, NodeConfig, NodeStatus};
 
+/// Returns the founding ID of the client's cluster, once that has answered a request.
+pub fn founding_id(client: &KvClient) -> Option<u128> {
+    client.founding_id()
+}
+
 /// Returns a node's reason for not serving the client's latest call that ended in
 /// [`KvError::Unknown`], if a node gave one.
 pub fn last_refusal(client: &KvClient) -> Option<String> {

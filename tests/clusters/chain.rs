@@ -1,6 +1,7 @@
 //! Chain replication: a model check and a simulation of the protocol, and clusters on loopback.
 
 pub(crate) mod cluster;
+mod control_plane;
 mod directories;
 mod failover;
 mod goodput;

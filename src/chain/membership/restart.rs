@@ -68,8 +68,14 @@ impl Evidence {
         if !others.is_empty() {
             return Some(Wait::Unconfirmed(others));
         }
+        let rank = |it: &Inventory| (it.stamp.epoch, it.last);
+        let best = self.of_members(chain).map(rank).max().unwrap_or_default();
+        // A restart stamps the directory one epoch ahead, before it changes the record.
+        if best.0.max(me.stamp.epoch) > chain.epoch + 1 {
+            return Some(Wait::OldRecord);
+        }
         // A client may have read a write whose commit no member has recorded.
-        behind.filter(|_| self.of_members(chain).any(|it| it.last > me.last))
+        behind.filter(|_| best > (me.stamp.epoch, me.last))
     }
 
     /// Returns the highest index that `member` is known to have had.

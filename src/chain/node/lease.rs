@@ -61,7 +61,7 @@ pub(super) async fn run<S: StateMachine>(
     address: String,
     (schema, encoded): (Schema, Bytes),
 ) -> Result<(), NodeError> {
-    let mut has_registered = false;
+    let (mut has_registered, mut founding_id) = (false, None);
     loop {
         let (control, lease) = match register(&shared, encoded.clone()).await {
             Ok(registration) => registration,
@@ -75,6 +75,10 @@ pub(super) async fn run<S: StateMachine>(
             }
         };
         has_registered = true;
+        if std::mem::replace(&mut founding_id, control.founding_id()) != founding_id {
+            // A restored record may list a lease that was removed from the chain later.
+            shared.lock().former_lease = None;
+        }
         shared.set_problem(None);
         let participant = Participant {
             shared: &shared,
@@ -361,7 +365,8 @@ impl<S: StateMachine> Participant<'_, S> {
             last.index,
             last.branch,
         );
-        Loss::of(&(data, chain, evidence.watermark))
+        let plane = (self.control.founding_id(), chain, evidence.watermark);
+        Loss::of(&(data, plane))
     }
 
     fn adopt(&self, chain: &Chain) {

@@ -11,6 +11,7 @@ use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::{CallOptions, Codec, Postcard, RpcError};
 use tokio::io::AsyncWriteExt;
 
+use super::connections::CallError;
 use super::{KvClient, KvError};
 use crate::backup::{MAGIC, origin, verify};
 use crate::protocol::{BACKUP, Consistency, NOT_ADMINISTRATOR};
@@ -23,8 +24,17 @@ const RESTARTS_MAX: u32 = 8;
 /// The reason why one node has delivered no backup.
 struct Failure {
     why: String,
-    /// Whether the node had accepted the request, so that the time did not go into the search.
-    was_accepted: bool,
+    stage: Stage,
+}
+
+/// How far an attempt has come.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Unreached,
+    OtherFounding,
+    Refused,
+    /// The node has accepted the request, so the time did not go into the search.
+    Accepted,
 }
 
 impl KvClient {
@@ -39,8 +49,8 @@ impl KvClient {
     /// timeout start again, up to eight times. See [`restore`](crate::restore).
     ///
     /// # Errors
-    /// An error of the file system, or one that wraps [`KvError::Unavailable`], or
-    /// [`KvError::Invalid`] if the client's key may not take backups.
+    /// An error of the file system, or one that wraps [`KvError::Unavailable`],
+    /// [`KvError::OtherFounding`], or [`KvError::Invalid`] if the client's key may not take backups.
     ///
     /// # Cancel safety
     /// Cancelling leaves either the old file or the complete new one.
@@ -97,6 +107,7 @@ impl KvClient {
         let (router, clock) = (&self.shared.router, TaskClock::start());
         let mut end = clock.now() + router.timeout();
         let (mut tried, mut restarts, mut why) = (0, 0, BTreeSet::new());
+        let mut furthest = (Stage::Unreached, String::new());
         for address in router.addresses().iter().cycle() {
             tried += 1;
             let result = match self.download(address, file, consistency).await? {
@@ -108,7 +119,8 @@ impl KvClient {
                 Err(failure) => failure,
             };
             why.insert(format!("{address}: {}", failure.why));
-            if failure.was_accepted && restarts < RESTARTS_MAX {
+            furthest = furthest.max((failure.stage, address.clone()));
+            if failure.stage == Stage::Accepted && restarts < RESTARTS_MAX {
                 (end, restarts) = (clock.now() + router.timeout(), restarts + 1);
             } else if clock.now() >= end {
                 break;
@@ -116,7 +128,10 @@ impl KvClient {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         let why = Vec::from_iter(why).join("; ");
-        Err(io::Error::other(KvError::Unavailable { tried, why }))
+        Err(io::Error::other(match furthest {
+            (Stage::OtherFounding, address) => KvError::OtherFounding { address },
+            _ => KvError::Unavailable { tried, why },
+        }))
     }
 
     /// Downloads a backup from one node. The outer error is a local I/O error. The inner error
@@ -137,13 +152,16 @@ impl KvClient {
             // If sending fails, reading the response reports the error too.
             let _ = writer.send(request).await;
             writer.finish();
-            Ok::<_, RpcError>(reader)
+            Ok::<_, CallError>(reader)
         };
         let mut reader = match started.await {
             Ok(reader) => reader,
-            Err(error) => return Ok(Err(Failure::new(error, false))),
+            Err(error @ CallError::OtherFounding) => {
+                return Ok(Err(Failure::new(error, Stage::OtherFounding)));
+            }
+            Err(error) => return Ok(Err(Failure::new(error, Stage::Unreached))),
         };
-        let mut has_data = false;
+        let mut stage = Stage::Refused;
         let ended = loop {
             match reader.next_chunk().await {
                 Ok(Some(chunk)) => file.write_all(&chunk).await?,
@@ -152,11 +170,11 @@ impl KvClient {
                     let refusal = KvError::Invalid(status.text);
                     return Err(io::Error::new(io::ErrorKind::PermissionDenied, refusal));
                 }
-                Err(error @ RpcError::Remote(_)) => break Err(Failure::new(error, has_data)),
+                Err(error @ RpcError::Remote(_)) => break Err(Failure::new(error, stage)),
                 // A node sends nothing while it exports its state, which can take long too.
-                Err(error) => break Err(Failure::new(error, true)),
+                Err(error) => break Err(Failure::new(error, Stage::Accepted)),
             }
-            has_data = true;
+            stage = Stage::Accepted;
         };
         file.flush().await?;
         Ok(ended)
@@ -164,9 +182,9 @@ impl KvClient {
 }
 
 impl Failure {
-    fn new(why: impl ToString, was_accepted: bool) -> Self {
+    fn new(why: impl ToString, stage: Stage) -> Self {
         let why = why.to_string();
-        Failure { why, was_accepted }
+        Failure { why, stage }
     }
 }
 
@@ -174,9 +192,9 @@ impl Failure {
 async fn check(file: File) -> io::Result<Result<u64, Failure>> {
     Ok(
         match tokio::task::spawn_blocking(move || verify(&file)).await? {
-            Ok(0) => Err(Failure::new("the node has no data yet", false)),
+            Ok(0) => Err(Failure::new("the node has no data yet", Stage::Refused)),
             Ok(revision) => Ok(revision),
-            Err(error) => Err(Failure::new(error, true)),
+            Err(error) => Err(Failure::new(error, Stage::Accepted)),
         },
     )
 }

@@ -211,6 +211,10 @@ impl Connections {
         Some(self.state().founding.check(id, connection.is_listed))
     }
 
+    pub(super) fn founding_id(&self) -> Option<u128> {
+        self.state().founding.bound()
+    }
+
     fn bind(&self, connection: &Connection) -> Result<(), NotOurs> {
         let id = connection.founding.get();
         id.map_or(Ok(()), |id| self.state().founding.bind(*id))

@@ -26,6 +26,13 @@ impl Founding {
         matches!(self, Founding::Bound(_))
     }
 
+    pub(super) fn bound(self) -> Option<u128> {
+        match self {
+            Founding::Bound(id) => Some(id),
+            _ => None,
+        }
+    }
+
     /// Fails unless a node of the founding `id` may get requests.
     pub(super) fn check(self, id: u128, is_listed: bool) -> Result<(), NotOurs> {
         match self {

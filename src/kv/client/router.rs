@@ -121,6 +121,10 @@ impl Router {
         self.known().last_refusal.clone()
     }
 
+    pub(super) fn founding_id(&self) -> Option<u128> {
+        self.nodes.founding_id()
+    }
+
     pub(super) fn transport(&self) -> &aqueduct_proto::Config {
         &self.nodes.config.transport
     }
@@ -130,13 +134,9 @@ impl Router {
         self.known().addresses.all()
     }
 
-    pub(super) async fn connect(&self, address: &str) -> Result<RpcClient, RpcError> {
+    pub(super) async fn connect(&self, address: &str) -> Result<RpcClient, CallError> {
         let wait = self.nodes.wait(self.nodes.config.attempt);
-        let connected = self.nodes.member(address, wait).await;
-        connected.map_err(|error| match error {
-            CallError::Rpc(error) => error,
-            error => RpcError::NotSent(error.to_string()),
-        })
+        self.nodes.member(address, wait).await
     }
 
     /// Sends a request, and retries until a node serves it or the call times out. `attempt` limits

@@ -55,6 +55,13 @@ pub(crate) async fn endpoint() -> Endpoint {
     mode::bind(None).await.unwrap()
 }
 
+pub(crate) fn control_config(id: u64, directory: PathBuf) -> aqueduct_kv::NodeConfig {
+    let mut config = aqueduct_kv::NodeConfig::new(CLUSTER, id, directory);
+    config.access = mode::access();
+    config.profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(60));
+    config
+}
+
 pub(crate) fn client_config(timeout: Duration) -> ClientConfig {
     let mut config = ClientConfig::new(CLUSTER, CHAIN);
     (config.timeout, config.transport) = (timeout, mode::client());
@@ -69,9 +76,7 @@ impl<S: StateMachine> Cluster<S> {
         for id in 1..=control_nodes {
             let (endpoint, directory) =
                 (endpoint().await, directories.path().join(format!("kv{id}")));
-            let mut config = aqueduct_kv::NodeConfig::new(CLUSTER, id, directory);
-            config.access = mode::access();
-            config.profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(60));
+            let config = control_config(id, directory);
             addresses.push(endpoint.local_addr().unwrap().to_string());
             control.push(KvNode::start(endpoint, config).await.unwrap());
         }

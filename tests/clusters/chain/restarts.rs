@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aqueduct_chain::internal::{Wait, Watermark, decode_value};
+use aqueduct_chain::internal::{StoredWatermark, Wait, decode_value};
 use aqueduct_chain::{NodeConfig, NodeError, Role};
 use aqueduct_kv::Consistency;
 use aqueduct_testkit::relay::{Impairments, Relay};
@@ -32,7 +32,7 @@ async fn until_final(cluster: &Cluster, index: u64) {
     loop {
         let stored = kv.get(key.clone(), Consistency::Linearizable).await;
         let watermark = stored.unwrap().map(|it| decode_value(&it.value).unwrap());
-        if watermark.is_some_and(|it: Watermark| it.is_final && it.committed >= index) {
+        if watermark.is_some_and(|(it, _): StoredWatermark| it.is_final && it.committed >= index) {
             return;
         }
         sleep(Duration::from_millis(20)).await;

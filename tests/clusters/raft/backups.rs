@@ -72,7 +72,10 @@ fn a_backup_of_a_running_cluster_restores_onto_new_nodes_with_a_later_program() 
             );
             assert_eq!(fs::read(&path).unwrap(), before);
         }
-        assert_eq!(fs::read_dir(&files).unwrap().count(), 2 + usize::from(cfg!(unix)));
+        assert_eq!(
+            fs::read_dir(&files).unwrap().count(),
+            2 + usize::from(cfg!(unix))
+        );
     });
 }
 

@@ -101,10 +101,23 @@ fn a_watermark_from_before_a_recovery_or_of_another_chain_is_ignored() {
 }
 
 #[test]
+fn later_epochs_than_the_record_outrank_writes_or_need_an_operator() {
+    let obstacle = |epoch| {
+        let mut evidence = evidence(None, &[(1, 20)]);
+        evidence.inventories[0].stamp.epoch = epoch;
+        evidence.obstacle(&chain(2), &second(25))
+    };
+    assert_eq!(obstacle(5), None);
+    assert_eq!(obstacle(6), Some(Wait::NoSource(vec![1])));
+    assert_eq!(obstacle(7), Some(Wait::OldRecord));
+}
+
+#[test]
 fn stored_values_keep_their_format() {
-    let stored = b"\x01\x07\x05\x0b\x14\x01";
-    assert_eq!(encode(&watermark(20, true)), &stored[..]);
-    assert_eq!(decode(stored), Ok(watermark(20, true)));
+    let stored = b"\x01\x07\x05\x0b\x14\x01\x01\x09";
+    let value = (watermark(20, true), Some(9_u128));
+    assert_eq!(encode(&value), &stored[..]);
+    assert_eq!(decode(stored), Ok(value));
     let inventory = evidence(None, &[(2, 20)]).inventories[0];
     assert_eq!(decode(b"\x01\x02\x07\x05\x13\x14"), Ok(inventory));
     assert!(decode::<Inventory>(b"\x02\x02\x07\x05\x13\x14").is_err());
