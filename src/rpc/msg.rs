@@ -39,7 +39,8 @@
 //!   other clients of the process share one. That of a server or pool starts with its first
 //!   connection, and exits once its owner has been dropped and the connections have closed.
 //! * `aqueduct-msg-worker` threads run handlers, callbacks and a pool's `connect` function, which
-//!   may all block. They start as needed, and each exits after 10 s without work.
+//!   may all block. They start as needed, and each exits after 10 s without work. A handler runs
+//!   outside any tokio runtime.
 //!
 //! # Limits
 //!

@@ -110,27 +110,37 @@ fn blocking_api_works_inside_a_runtime() {
     }
 }
 
-/// A library with a blocking facade uses the current runtime if it finds one, or else its own.
+/// A library with a blocking facade uses the current runtime if it finds one, or else its own. In
+/// the server's runtime, its tasks could block every connection.
 #[test]
-fn handler_can_use_its_own_runtime_and_the_current_one() {
+fn handler_finds_no_runtime_and_can_use_its_own() {
+    /// A response that is more than a body's window, so that the worker has to wait with a timeout.
+    struct Checked(std::io::Cursor<Vec<u8>>);
+    impl Read for Checked {
+        fn read(&mut self, buf: &mut [u8]) -> std::io::Result<usize> {
+            Handle::try_current().unwrap_err();
+            self.0.read(buf)
+        }
+    }
+    struct Library(tokio::runtime::Runtime);
+    impl Service for Library {
+        fn call(&self, _: &CallCx, body: BodyReader) -> Result<Reply, Status> {
+            let body = body.read_whole(usize::MAX).unwrap().into();
+            Handle::try_current().unwrap_err();
+            self.0
+                .block_on(tokio::net::UdpSocket::bind(LOOPBACK))
+                .unwrap();
+            Ok(Reply::Stream(Box::new(Checked(std::io::Cursor::new(body)))))
+        }
+    }
+
     with_watchdog(|| {
-        let own = Builder::new_current_thread().enable_all().build().unwrap();
-        let handler = move |_: &CallCx, body: Bytes| {
-            let open = async || {
-                tokio::task::spawn_blocking(|| ()).await.unwrap();
-                tokio::net::UdpSocket::bind(LOOPBACK).await.unwrap();
-            };
-            own.block_on(open());
-            Handle::current().block_on(open());
-            Ok(body)
-        };
-        let config = ServerConfig {
-            threads: 1,
-            ..ServerConfig::default()
-        };
-        let server = Arc::new(RpcServer::new(Hello::default(), config, handler));
+        let library = Library(Builder::new_current_thread().enable_all().build().unwrap());
+        let server = RpcServer::with_service(Hello::default(), ServerConfig::default(), library);
+        let server = Arc::new(server);
         let client = connect(serve(LOOPBACK, &server), Hello::default()).unwrap();
-        assert_eq!(client.call(1, "x".into()).unwrap(), "x");
+        let body = Bytes::from(bytes(3, 2 << 20));
+        assert!(client.call(1, body.clone()).unwrap() == body);
     });
 }
 

@@ -51,20 +51,22 @@ impl Runtime {
     fn start(purpose: Purpose) -> io::Result<Runtime> {
         let (started, result) = mpsc::channel();
         let thread = thread::Builder::new().name("aqueduct-msg-driver".to_owned());
-        thread.spawn(move || match purpose.builder().build() {
-            Ok(runtime) => {
-                let (in_use, unused) = oneshot::channel();
-                let workers = Threads::new(runtime.handle().clone(), purpose.workers_max());
-                let _ = started.send(Ok(Runtime {
-                    handle: runtime.handle().clone(),
-                    workers: workers.clone(),
-                    _in_use: Arc::new(in_use),
-                }));
-                runtime.block_on(wait_for_tasks(unused));
-                workers.stop();
-            }
-            Err(error) => drop(started.send(Err(error))),
-        })?;
+        thread.spawn(
+            move || match Builder::new_current_thread().enable_time().build() {
+                Ok(runtime) => {
+                    let (in_use, unused) = oneshot::channel();
+                    let workers = Threads::new(runtime.handle().clone(), purpose.workers_max());
+                    let _ = started.send(Ok(Runtime {
+                        handle: runtime.handle().clone(),
+                        workers: workers.clone(),
+                        _in_use: Arc::new(in_use),
+                    }));
+                    runtime.block_on(wait_for_tasks(unused));
+                    workers.stop();
+                }
+                Err(error) => drop(started.send(Err(error))),
+            },
+        )?;
         result.recv().map_err(io::Error::other)?
     }
 
@@ -96,17 +98,6 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    fn builder(self) -> Builder {
-        let mut builder = Builder::new_current_thread();
-        builder.enable_time();
-        // The transport drives its own sockets, and a reactor costs descriptors. But a library that
-        // a handler calls may find this runtime, and open sockets in it.
-        if let Purpose::Server { .. } = self {
-            builder.enable_io();
-        }
-        builder
-    }
-
     fn workers_max(self) -> usize {
         match self {
             // Each client, and each connection attempt of a pool, occupies at most one.
@@ -156,7 +147,7 @@ impl LazyRuntime {
 }
 
 /// Polls `future` until it completes, and parks the thread in between.
-fn park_until_ready<T>(future: impl Future<Output = T>) -> T {
+pub(super) fn park_until_ready<T>(future: impl Future<Output = T>) -> T {
     // The caller may be a task of another runtime. It cannot yield here, so its budget would never
     // be refilled.
     let mut future = pin!(unconstrained(future));

@@ -9,7 +9,7 @@ use aqueduct_net::{Listener, Stream};
 use bytes::Bytes;
 
 use super::eager_task;
-use super::runtime::{LazyRuntime, Purpose};
+use super::runtime::{LazyRuntime, Purpose, park_until_ready};
 use super::service::{CallCx, FnService, OnWorkerThread, Service};
 use crate::msg::error::Status;
 use crate::msg::hello::Hello;
@@ -162,10 +162,12 @@ impl RpcServer {
 }
 
 /// Returns a function that gives a worker a thread, on which its handlers may block.
+///
+/// The thread does not enter the runtime. A library that a handler calls would find it there, and
+/// could start a task that blocks the timers of all connections.
 fn on_worker_thread(runtime: Arc<LazyRuntime>) -> SpawnWorker {
     Box::new(move |worker| {
-        let own = runtime.running().clone();
-        let work = Box::new(move || own.block_on(worker));
+        let work = Box::new(move || park_until_ready(worker));
         runtime.running().run_on_worker(work);
     })
 }

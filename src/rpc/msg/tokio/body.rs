@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Sleep, sleep};
+use tokio::time::Sleep;
 
 use super::connection::{CloseOnDrop, Connection};
 use crate::msg::error::{RpcError, stall_error};
@@ -28,11 +28,13 @@ struct StallTimer {
 
 impl StallTimer {
     /// Returns whether the timeout has expired. If it has not, the task is woken when it expires.
-    fn poll(&mut self, cx: &mut Context<'_>) -> bool {
+    fn poll(&mut self, connection: &Connection, cx: &mut Context<'_>) -> bool {
         let Some(limit) = self.limit else {
             return false;
         };
-        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(limit)));
+        let timer = self
+            .timer
+            .get_or_insert_with(|| Box::pin(connection.sleep(limit)));
         timer.as_mut().poll(cx).is_ready()
     }
 
@@ -177,7 +179,7 @@ impl BodyReader {
             Next::Wait => {
                 state.register_reader(self.id, cx);
                 drop(state);
-                if self.timeout.poll(cx) {
+                if self.timeout.poll(connection, cx) {
                     return Poll::Ready(Err(stall_error()));
                 }
                 Poll::Pending
@@ -296,7 +298,7 @@ impl BodyWriter {
             Some(0) => {
                 state.register_writer(self.id, cx);
                 drop(state);
-                if self.timeout.poll(cx) {
+                if self.timeout.poll(&self.connection, cx) {
                     return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
                 }
                 Poll::Pending

@@ -6,11 +6,14 @@ use std::future::poll_fn;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use aqueduct_net::Stream;
 use aqueduct_proto::crypto::PeerKey;
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::time::Sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::detect::Evidence;
@@ -29,7 +32,7 @@ pub(super) enum Incoming {
     Oneway(u16, Ext, Bytes),
 }
 
-/// Receives a connection's incoming messages, inside the runtime.
+/// Receives a connection's incoming messages.
 pub(super) type Handler = Box<dyn Fn(&Arc<Connection>, Incoming) + Send + Sync>;
 
 /// One connection's RPC session, and the wakers of the tasks that wait on it. The underlying stream
@@ -38,6 +41,8 @@ pub(super) struct Connection {
     state: Mutex<State>,
     pub(super) peer_key: Option<PeerKey>,
     clock: TaskClock,
+    /// The runtime of the driver task.
+    runtime: Handle,
     /// A client has none.
     handler: Option<Handler>,
 }
@@ -134,6 +139,7 @@ impl Connection {
             state: Mutex::new(state),
             peer_key,
             clock,
+            runtime: Handle::current(),
             handler,
         }
     }
@@ -147,6 +153,12 @@ impl Connection {
 
     pub(super) fn clock(&self) -> TaskClock {
         self.clock
+    }
+
+    /// Starts a timer. The caller needs no runtime, and the thread of a blocking handler has none.
+    pub(super) fn sleep(&self, duration: Duration) -> Sleep {
+        let _entered = self.runtime.enter();
+        tokio::time::sleep(duration)
     }
 
     /// Returns the time on the clock of the session's deadlines.
