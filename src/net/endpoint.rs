@@ -314,9 +314,6 @@ impl EndpointBuilder {
 
     /// Sets the number of event loops. See [`EndpointConfig::with_shards`].
     ///
-    /// With more than one, another process of the same user can bind the address with
-    /// `SO_REUSEPORT`.
-    ///
     /// ```
     /// # use aqueduct_net as aqueduct;
     /// use aqueduct::{Endpoint, Stream};

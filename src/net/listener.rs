@@ -50,11 +50,8 @@ use crate::runtime::{self, Backlog, Limit, OwnedConnection};
 ///
 /// * The source address and port select the socket. The streams of one client `Endpoint` therefore
 ///   still share one buffer.
-/// * The sockets have `SO_REUSEPORT`, as those of several shards do. **A process of the same user
-///   that also sets this option can then bind the port.** If it binds one address of a wildcard
-///   listener, it takes the packets to that address. Otherwise it receives nothing.
-/// * Such a process can also get the port by accident when it binds port 0. Listen on a port
-///   outside `net.ipv4.ip_local_port_range` to prevent that.
+/// * The sockets share the port through `SO_REUSEPORT`, as those of several shards do. A process of
+///   the same user that sets this option can bind exactly the same address, but receives nothing.
 /// * A listener keeps one socket if its buffer exceeds 2 MiB, or if the socket came from
 ///   [`Listener::from_socket`] or from a `Socket` with `set_reuseport` or a device.
 /// * It also keeps one, and logs a warning, if fewer than 32 descriptors would stay free, or if it

@@ -74,6 +74,7 @@ impl Handover {
     pub(crate) fn attach(mut self, parts: &[(Arc<Shard>, Arc<Udp>)], further: Vec<Socket>) {
         let downgrade = |(shard, udp): &(_, _)| (Arc::downgrade(shard), Arc::downgrade(udp));
         self.shards = parts.iter().map(downgrade).collect();
+        self.port.reserve();
         if !further.is_empty() {
             self.add_further(further);
         }
@@ -101,10 +102,11 @@ impl Handover {
                 .registry
                 .register(socket, udp.token, Interest::READABLE)
         };
-        match self
+        let added = self
             .port
-            .add_further(&parts[0].1.options, inherited, register)
-        {
+            .add_further(&parts[0].1.options, inherited, register);
+        self.port.reserve();
+        match added {
             Ok(further) => parts
                 .iter()
                 .zip(further)

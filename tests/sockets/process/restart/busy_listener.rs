@@ -128,3 +128,31 @@ fn listener_that_may_not_bind_again_keeps_one_exclusive_socket() {
         assert_eq!(server.ask(&format!("share {V4}")), "AddrInUse");
     });
 }
+
+/// Another program with `SO_REUSEPORT` could otherwise get the port by accident, or take the packets
+/// to one address.
+#[test]
+fn several_sockets_keep_the_port_through_restarts() {
+    with_hosts(|hosts| {
+        let (key, mut other) = (&Key::default(), hosts.idle());
+        let only_port = "/proc/sys/net/ipv4/ip_local_port_range";
+        hosts
+            .inside(1, || std::fs::write(only_port, "7000 7000"))
+            .unwrap();
+        for (any, own) in [("0.0.0.0", "10.77.0.2"), ("[::]", "[fd77::2]")] {
+            let (at, to) = (&format!("{any}:7000"), &format!("{own}:7000"));
+            let (mut previous, mut streams) = (Vec::new(), Vec::new());
+            for (tag, api) in (1..).zip(["2", "1x32768", "4"]) {
+                let mut server = hosts.listening(api, at, tag, key);
+                streams.extend(connect(40, to, tag, key));
+                for address in [to, &format!("{any}:0")] {
+                    let outcome = other.ask(&format!("share {address}"));
+                    assert_eq!(outcome, "AddrInUse", "{address} beside {api}");
+                }
+                assert_echo(&streams, 100);
+                server.drop_listener();
+                previous.push(server);
+            }
+        }
+    });
+}

@@ -30,7 +30,7 @@ use self::channel::{Lock, OFFERS_MAX};
 pub(crate) use self::message::Message;
 use self::predecessor::Predecessor;
 use super::pooled::sockets_per_shard;
-use super::steering::steer;
+use super::steering::{reserve_port, steer};
 use super::{IcmpReport, Receiver, RecvBatch, Socket, SocketOptions, udp_memory};
 use crate::runtime::sys::process::free_descriptors;
 use crate::runtime::sys::{Namespace, Process, lock, spawn};
@@ -135,8 +135,24 @@ impl SharedPort {
             port.change_predecessors(|all| all.retain(|it| !Arc::ptr_eq(it, &predecessor)));
             if !port.has_predecessors.load(Ordering::Relaxed) {
                 state.lock = None;
+                port.reserve_with(&state);
             }
         })
+    }
+
+    /// Keeps other programs from getting the port by accident. Call it once sockets have been added.
+    pub(crate) fn reserve(&self) {
+        self.reserve_with(&lock(&self.state));
+    }
+
+    fn reserve_with(&self, state: &PortState) {
+        // A successor may be adding sockets, and a predecessor may have others behind an only one.
+        let has_others = state.sockets.len() == 1 && self.has_predecessors.load(Ordering::Relaxed);
+        if state.successors.is_empty() && !has_others {
+            if let Err(error) = reserve_port(&state.sockets) {
+                tracing::debug!(%error, "cannot clear SO_REUSEPORT");
+            }
+        }
     }
 
     fn predecessors(&self) -> RwLockReadGuard<'_, Vec<Arc<Predecessor>>> {
@@ -163,7 +179,7 @@ impl SharedPort {
 
     /// Gives each shard further sockets if its buffer is small, and returns them by shard. The first
     /// ones are `inherited`. Packets are steered to them only after `register` has succeeded for each,
-    /// so an error changes nothing.
+    /// so an error changes nothing. Call [`SharedPort::reserve`] next.
     pub(crate) fn add_further(
         &self,
         options: &SocketOptions,
@@ -195,7 +211,6 @@ impl SharedPort {
             reuse_port: true,
             ..*options
         };
-        let was_shared = settings.reuse_port()?;
         settings.set_reuse_port(true)?;
         let mut inherited = inherited.into_iter();
         let open = |position| {
@@ -206,8 +221,7 @@ impl SharedPort {
             register(position % shards, &mut socket).map(|()| socket)
         };
         let further = io::Result::<Vec<_>>::from_iter((shards..count).map(open))
-            .and_then(|further| steer(&first, shards, count).map(|()| further))
-            .or_else(|error| settings.set_reuse_port(was_shared).and(Err(error)))?;
+            .and_then(|further| steer(&first, shards, count).map(|()| further))?;
         let mut by_shard = Vec::from_iter((0..shards).map(|_| Vec::new()));
         for (index, socket) in further.into_iter().enumerate() {
             state.sockets.push(socket.io.clone());
@@ -267,6 +281,7 @@ impl SharedPort {
             // This fails for a socket that is in no group, and so needs no steering.
             let _ = steer(first, state.shards, state.sockets.len());
             self.has_successors.store(false, Ordering::Relaxed);
+            self.reserve_with(&state);
         }
     }
 

@@ -7,6 +7,8 @@
 //! the packets of a connection stay in order.
 
 use std::io;
+use std::net::UdpSocket;
+use std::sync::Arc;
 
 use nix::libc::{sock_filter, sock_fprog};
 use nix::sys::socket::setsockopt;
@@ -52,7 +54,7 @@ impl Socket {
 
 /// Like [`Socket::steer`], for the first `count` sockets of the group that `socket` is in. The
 /// socket at position `n` belongs to shard `n % shards`.
-pub(super) fn steer(socket: &std::net::UdpSocket, shards: usize, count: usize) -> io::Result<()> {
+pub(super) fn steer(socket: &UdpSocket, shards: usize, count: usize) -> io::Result<()> {
     let number = |it: usize| u32::try_from(it).map_err(io::Error::other);
     let (shards, per_shard) = (number(shards)?, number(count / shards)?);
     let program = [
@@ -69,6 +71,22 @@ pub(super) fn steer(socket: &std::net::UdpSocket, shards: usize, count: usize) -
     };
     setsockopt(socket, AttachReusePortCbpf, &program)?;
     Ok(())
+}
+
+/// Clears `SO_REUSEPORT` on one socket of a group, which is given in bind order. Another program
+/// that sets the option can then neither get the port by binding port 0, nor bind one address of a
+/// wildcard group. It can still bind the same address, but no packet is steered to it.
+///
+/// The kernel steers a packet only if the first socket that it finds has the option. That is the
+/// newest one for IPv4, and the oldest one for IPv6, so those keep it.
+pub(super) fn reserve_port(group: &[Arc<UdpSocket>]) -> io::Result<()> {
+    let [oldest, second, ..] = group else {
+        let clear = |it: &Arc<UdpSocket>| SockRef::from(&**it).set_reuse_port(false);
+        return group.iter().try_for_each(clear);
+    };
+    let is_ipv6 = oldest.local_addr()?.is_ipv6();
+    SockRef::from(&**oldest).set_reuse_port(is_ipv6)?;
+    SockRef::from(&**second).set_reuse_port(!is_ipv6)
 }
 
 /// Returns instructions that hash the source of the packet to a number below `count`.
@@ -109,7 +127,7 @@ const LOAD_STEERING_BYTE: [Instruction; 12] = [
 
 #[cfg(test)]
 mod tests {
-    use std::net::{IpAddr, UdpSocket};
+    use std::net::IpAddr;
 
     use aqueduct_testkit::wait::{eventually, loopbacks};
 
@@ -165,6 +183,7 @@ mod tests {
         };
         let mut sockets = vec![first];
         sockets.extend((1..count).map(|_| Socket::open(&options).unwrap()));
+        reserve_port(&Vec::from_iter(sockets.iter().map(|it| it.io.clone()))).unwrap();
         steer(&sockets[0].io, shards, count).unwrap();
         sockets
     }
