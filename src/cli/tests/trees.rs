@@ -136,7 +136,6 @@ fn failed_entries_do_not_stop_the_rest() {
         "tree/none",
         "tree/a/large",
         "tree/a/b",
-        "tree/a/b/deep",
         "2 files",
     ] {
         sender.wait_for(text);
@@ -595,4 +594,35 @@ fn directory_that_is_swapped_for_a_link_receives_nothing() {
     });
     assert_eq!((count("outside"), count("moved")), (0, 1));
     sent.expect(4, "50 entries were not transferred");
+}
+
+#[test]
+fn missing_directory_is_reported_once() {
+    let sandbox = Sandbox::new();
+    fs::create_dir_all(sandbox.path("tree/d")).unwrap();
+    for number in 0..50 {
+        fs::write(sandbox.path(&format!("tree/d/{number}")), content(20_000)).unwrap();
+    }
+    let assert_once = |sent: Output, directory: &str| {
+        let lines = Vec::from_iter(sent.stderr.lines().filter(|it| it.contains("cannot")));
+        let expected = format!("cannot write into {directory}: ");
+        assert!(
+            matches!(lines[..], [it] if it.contains(&expected)),
+            "{lines:?}"
+        );
+        sent.expect(4, "entries were not transferred");
+    };
+    let rename = |from, to| fs::rename(sandbox.path(from), sandbox.path(to)).unwrap();
+
+    let (sent, _) = proxied(&sandbox, "tree", |_, _| rename("inbox", "before"));
+    assert_once(sent, "inbox");
+    for (directory, to) in [("inbox", "during"), ("inbox/tree", "below")] {
+        let (sent, _) = proxied(&sandbox, "tree", |near, mut far| {
+            io::copy(&mut near.take(10_000), &mut far).unwrap();
+            let begun = || fs::read_dir(sandbox.path("inbox/tree/d")).map_or(0, Iterator::count);
+            eventually("a file has begun", || begun() == 1);
+            rename(directory, to);
+        });
+        assert_once(sent, directory);
+    }
 }

@@ -260,19 +260,24 @@ impl Failure {
 pub struct Tally {
     count: u64,
     existing: u64,
+    /// The message of the latest failure.
+    latest: String,
     /// The first failure at the receiver, or else the latest one at the sender.
     cause: Option<Failure>,
 }
 
 impl Tally {
-    /// Returns whether `failure` needs a line. A repeated transfer would have one for every file.
+    /// Returns whether `failure` needs a line. A repeated transfer would have one for every file,
+    /// and so would a directory that has failed.
     pub fn is_news(&self, failure: &Failure) -> bool {
-        self.existing < EXISTING_NAMED || !failure.is_taken_name()
+        (self.existing < EXISTING_NAMED || !failure.is_taken_name())
+            && failure.to_string() != self.latest
     }
 
     pub fn add(&mut self, failure: Failure) {
         self.existing += u64::from(failure.is_taken_name());
         self.count += 1;
+        self.latest = failure.to_string();
         if self.cause.as_ref().is_none_or(|it| it.exit_code() == 3) {
             self.cause = Some(failure);
         }

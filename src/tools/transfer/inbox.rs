@@ -83,6 +83,24 @@ impl Inbox {
         &self.directory
     }
 
+    /// Replaces the failure of an entry with that of its topmost missing directory, if it has one.
+    pub(super) fn root_cause(&self, failure: Failure) -> Failure {
+        let (Failure::Target { path, .. } | Failure::Update { path, .. }) = &failure else {
+            return failure;
+        };
+        let inbox = self.directory.path();
+        let directories = path
+            .ancestors()
+            .skip(1)
+            .take_while(|it| it.starts_with(&inbox));
+        let missing = directories.filter_map(|it| Some((it.to_owned(), it.metadata().err()?)));
+        let topmost = missing.last();
+        topmost.map_or(failure, |(path, source)| Failure::Directory {
+            path,
+            source,
+        })
+    }
+
     /// Fails if `properties` would give other users more access to an existing entry, unless the
     /// receiver overwrites.
     pub(super) fn check_mode(

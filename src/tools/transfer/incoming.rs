@@ -47,6 +47,13 @@ impl Destination {
         }
     }
 
+    fn root_cause(&self, failure: Failure) -> Failure {
+        match self {
+            Destination::Inbox(inbox) => inbox.root_cause(failure),
+            Destination::Stdout { .. } => failure,
+        }
+    }
+
     /// Returns the directory in which to store `path`.
     fn inbox(&self, path: &[u8]) -> Result<&Arc<Inbox>, Failure> {
         match self {
@@ -161,6 +168,7 @@ impl<'s> Incoming<'s> {
         if self.is_end_awaited() || !failure.is_about_entry() {
             return Err(failure);
         }
+        let failure = self.destination.root_cause(failure);
         let (problem, text) = (failure.problem(), failure.to_string());
         // The sender offers a busy file again, and reports it if it stays busy.
         if problem != Problem::Busy {
@@ -224,8 +232,9 @@ struct Reader<'s> {
     changes: SyncSender<Change>,
     /// The selected directory as the sender names it, and its place once that has been found.
     directory: (Vec<u8>, Option<Place>),
-    /// The latest rejected directory. It may be too readable, so nothing is stored below it.
-    closed: Option<Vec<u8>>,
+    /// The latest rejected directory, with the reason. It may be too readable, so everything below it
+    /// is rejected for the same reason.
+    closed: Option<(Vec<u8>, Problem, String)>,
     open: VecDeque<Open>,
     next_index: u64,
     comparer: Comparer,
@@ -345,15 +354,14 @@ impl<'s> Reader<'s> {
     /// Returns the selected directory, in which `path` is to be stored.
     fn within(&mut self, path: &[u8]) -> Result<Place, Failure> {
         let inbox = self.shared.destination.inbox(path);
-        let located = match (&self.directory.1, &self.closed) {
-            (_, Some(closed)) if path.starts_with(closed) => Err(Problem::Exists),
+        let found = match (&self.directory.1, &self.closed) {
+            (_, Some((closed, problem, text))) if path.starts_with(closed) => {
+                let (problem, text) = (*problem, text.clone());
+                return Err(Failure::Refused { problem, text });
+            }
             (Some(found), _) => return Ok(found.clone()),
-            (None, _) => tree::locate(inbox?, &self.directory.0).map_err(|it| it.problem()),
+            (None, _) => tree::locate(inbox?, &self.directory.0)?,
         };
-        let found = located.map_err(|problem| Failure::Refused {
-            problem,
-            text: format!("{} is refused: its directory was not stored", escaped(path)),
-        })?;
         Ok(self.directory.1.insert(found).clone())
     }
 
@@ -366,9 +374,17 @@ impl<'s> Reader<'s> {
         match self.create(&path, entry) {
             Ok(change) => self.commit(Change { index, ..change }),
             Err(failure) => {
-                let is_below = self.closed.as_ref().is_some_and(|it| path.starts_with(it));
+                let failure = self.shared.destination.root_cause(failure);
+                let is_below = self
+                    .closed
+                    .as_ref()
+                    .is_some_and(|it| path.starts_with(&it.0));
                 if entry.kind == Kind::Directory && !is_below {
-                    self.closed = Some([&path[..], b"/"].concat());
+                    self.closed = Some((
+                        [&path[..], b"/"].concat(),
+                        failure.problem(),
+                        failure.to_string(),
+                    ));
                 }
                 self.shared.reject(index, failure)
             }
