@@ -144,8 +144,6 @@ pub(crate) struct ReceiveOptions {
 }
 
 pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
-    let config = options.tcp.apply(options.keys.config()?);
-    transport::configure(options.outage.client(config, PROBE, PROBE));
     // The paths and the address share one list, because clap accepts no flag between a list and a
     // final positional argument.
     let (to, paths) = match options.arguments.split_last() {
@@ -159,6 +157,8 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
             ));
         }
     };
+    let config = options.tcp.apply(options.keys.config(&to)?);
+    transport::configure(options.outage.client(config, PROBE, PROBE));
     let has_stdin = paths.iter().any(|it| it.as_os_str() == STDIN);
     if options.name.is_some() && !has_stdin {
         return Err(Error::new(Code::Usage, "--name applies only to the path -"));

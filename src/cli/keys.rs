@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aqueduct::Config;
-use aqueduct_secure::{KeyError, PeerKey, PrivateKey, Security, TrustList, read_server_keys};
+use aqueduct_secure::{KeyError, PeerKey, PrivateKey, Security, TrustList, read_server_keys_of};
 
 use crate::allow::{AllowList, Event, Role, describe_change};
 use crate::clients::Clients;
@@ -73,8 +73,11 @@ impl ServerKeys {
 }
 
 impl ClientKeys {
-    pub(crate) fn config(&self) -> Result<Config, Error> {
-        let lists = self.peer.iter().map(read_server_keys);
+    /// Returns the configuration for a connection to `server`, which has the form `HOST:PORT`.
+    pub(crate) fn config(&self, server: &str) -> Result<Config, Error> {
+        let host = server.rsplit_once(':').map_or(server, |it| it.0);
+        let host = host.trim_matches(['[', ']']);
+        let lists = self.peer.iter().map(|it| read_server_keys_of(it, host));
         lists
             .collect::<Result<Vec<_>, _>>()
             .and_then(|lists| config(self.key.as_ref(), lists.concat()))

@@ -18,7 +18,7 @@ pub(crate) const BEGIN: &str = "-----BEGIN PUBLIC KEY-----";
 pub(crate) const END: &str = "-----END PUBLIC KEY-----";
 const NO_KEY: &str = "the file has no public key";
 const SEVERAL_HOSTS: &str = "the file names several hosts, and any of them could pose as the \
-    server; select one with `ssh-keygen -F HOST`, or list the keys without host names";
+    server; select one with `ssh-keygen -F HOST`, or list only its ssh-ed25519 keys without host names";
 /// The most bad entries that a [`KeyList`] names, so that a wrong file cannot flood a log.
 const SKIPPED_MAX: usize = 1_000;
 
@@ -108,8 +108,8 @@ pub fn parse_public_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<Pee
 /// Like [`read_public_keys`], but also takes the Ed25519 keys from the output of `ssh-keyscan` for
 /// one host.
 ///
-/// Hashed names count as several hosts only if they have two keys of the same type. So select a
-/// host from a hashed `known_hosts` file with `ssh-keygen -F HOST`, too.
+/// It also takes the output of `ssh-keygen -F HOST`, whose comments tell to which host hashed names
+/// belong. For other hashed names, use [`read_server_keys_of`].
 ///
 /// # Errors
 /// If the file cannot be read, has no usable key, has a bad entry, or names several hosts.
@@ -117,14 +117,29 @@ pub fn read_server_keys(path: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError
     parse_server_keys(&read_text(path.as_ref())?, path)
 }
 
+/// Like [`read_server_keys`], for a file in which `host` may be hashed, as by `ssh-keyscan -H`.
+///
+/// # Errors
+/// As [`read_server_keys`].
+pub fn read_server_keys_of(path: impl AsRef<Path>, host: &str) -> Result<Vec<PeerKey>, KeyError> {
+    server_keys(&read_text(path.as_ref())?, path.as_ref(), Some(host))
+}
+
 /// Like [`read_server_keys`], but parses a string. `origin` is the file name to show in errors.
 ///
 /// # Errors
 /// If the text has no usable key, has a bad entry, or names several hosts.
 pub fn parse_server_keys(text: &str, origin: impl AsRef<Path>) -> Result<Vec<PeerKey>, KeyError> {
-    let (origin, entries) = (origin.as_ref(), Vec::from_iter(entries(text)));
-    let named = Vec::from_iter(entries.iter().filter_map(|it| HostKey::parse(&it.text)));
-    if openssh::has_several_hosts(&named) {
+    server_keys(text, origin.as_ref(), None)
+}
+
+fn server_keys(text: &str, origin: &Path, host: Option<&str>) -> Result<Vec<PeerKey>, KeyError> {
+    // The limit of DNS bounds the work for each line.
+    let names = host.into_iter().chain(openssh::selected_host(text));
+    let names = Vec::from_iter(names.filter(|it| it.len() <= 255).map(str::to_lowercase));
+    let entries = Vec::from_iter(entries(text));
+    let named = entries.iter().filter_map(|it| HostKey::parse(&it.text));
+    if openssh::has_several_hosts(&Vec::from_iter(named.map(|it| it.unhashed(&names)))) {
         return Err(KeyError::invalid(origin, None, SEVERAL_HOSTS));
     }
     let (mut list, mut if_empty) = (KeyList::default(), NO_KEY);

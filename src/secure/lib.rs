@@ -105,6 +105,7 @@ pub use aqueduct_proto::error::SecureError;
 pub use file::KeyError;
 pub use key_list::{
     KeyList, parse_public_keys, parse_server_keys, read_public_keys, read_server_keys,
+    read_server_keys_of,
 };
 pub use private_key::{PrivateKey, default_provider};
 /// The version of rustls that [`Security::client`] and [`Security::server`] take.

@@ -1,8 +1,11 @@
 //! Converts the Ed25519 keys of `ssh-keygen` to the DER forms that TLS uses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use aqueduct_proto::crypto::PeerKey;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use ring::hmac;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
 /// The bytes that precede the 32 key bytes in the PKCS #8 encoding of an Ed25519 key (RFC 8410 s7).
@@ -57,16 +60,32 @@ impl<'a> HostKey<'a> {
         self.host.split(',')
     }
 
-    fn is_hashed(&self) -> bool {
-        self.host.starts_with('|')
+    /// Replaces a hashed name with the one of `names` that has its hash, if any has.
+    pub(crate) fn unhashed(self, names: &'a [String]) -> Self {
+        let name = names.iter().find(|it| is_hash_of(self.host, it).is_some());
+        let host = name.map_or(self.host, String::as_str);
+        HostKey { host, ..self }
     }
+}
+
+/// Checks a name of the form `|1|SALT|HMAC`, as ssh writes it with `HashKnownHosts`.
+fn is_hash_of(hashed: &str, name: &str) -> Option<()> {
+    let (salt, hash) = hashed.strip_prefix("|1|")?.split_once('|')?;
+    let [salt, hash] = [salt, hash].map(|it| BASE64_STANDARD.decode(it).ok());
+    let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, &salt?);
+    hmac::verify(&key, name.as_bytes(), &hash?).ok()
+}
+
+/// Returns the host that `ssh-keygen -F` names in its comments.
+pub(crate) fn selected_host(text: &str) -> Option<&str> {
+    let (_, rest) = text.split_once("# Host ")?;
+    rest.split_whitespace().next()
 }
 
 /// Returns whether a line belongs to another host than the first Ed25519 key does.
 ///
 /// Names with that same key are aliases. A key of another type is not trusted, so its line needs only
-/// one of those names. Hashed names cannot be compared, because each has its own salt. There, a second
-/// key of any one type shows a second host.
+/// one of those names. Each hashed name has its own salt, so it counts as another name.
 pub(crate) fn has_several_hosts(lines: &[HostKey<'_>]) -> bool {
     let Some(first) = lines.iter().find(|it| it.is_ed25519()) else {
         return false;
@@ -74,13 +93,9 @@ pub(crate) fn has_several_hosts(lines: &[HostKey<'_>]) -> bool {
     let aliases = lines.iter().filter(|it| it.base64 == first.base64);
     let names = BTreeSet::from_iter(aliases.clone().flat_map(HostKey::names));
     let aliases = BTreeSet::from_iter(aliases.map(|it| it.host));
-    let mut keys = BTreeMap::from([(first.kind, first.base64)]);
     !lines.iter().all(|it| {
-        let is_only_one = *keys.entry(it.kind).or_insert(it.base64) == it.base64;
         let is_untrusted_alias = !it.is_ed25519() && it.names().any(|it| names.contains(&it));
-        aliases.contains(it.host)
-            || is_untrusted_alias
-            || first.is_hashed() && it.is_hashed() && is_only_one
+        aliases.contains(it.host) || is_untrusted_alias
     })
 }
 
@@ -176,6 +191,29 @@ mod tests {
     }
 
     #[test]
+    fn hashed_names_are_one_host_only_if_they_are_hashes_of_one_name() {
+        // `ssh-keygen -H` has made the first two from `north`, and the third from `south`.
+        let [north, north_again, south] = [
+            "|1|HydhnVviqScXskc6CgPYUnqj0r4=|8XHftecZWaJdLPPDI32WBu2o/DE=",
+            "|1|cwnwsi59DCqE9ygJmMiBCyBndDM=|SF4uDPpePqqV5hPRmWymXyD9mb8=",
+            "|1|/aWXfMu1dsqkN3pOmRHeROPcrdI=|4432xd101s4yfaeYziMCKXrQ+IA=",
+        ];
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (comment, host, owner, is_trusted) in [
+            ("", "North", north_again, true),
+            ("# Host north found: line 1", "192.0.2.1", north_again, true),
+            ("", "south", north_again, false),
+            ("", "north", south, false),
+            ("# Host north found: line 1", "south", south, false),
+        ] {
+            let text = format!("{comment}\n{north} ssh-rsa AAAA\n{owner} {PUBLIC}");
+            std::fs::write(&file, &text).unwrap();
+            let keys = crate::read_server_keys_of(&file, host);
+            assert_eq!(keys.is_ok(), is_trusted, "{host}: {text}");
+        }
+    }
+
+    #[test]
     fn server_keys_name_at_most_one_host() {
         let other = PUBLIC.replace("E7Ff", "E7Fg");
         for (lines, trusted) in [
@@ -187,7 +225,8 @@ mod tests {
             ("|1|a ONE;b TWO", None),
             ("|1|a ssh-rsa AAAA;b ONE", None),
             ("|1|a ssh-rsa AAAA;|1|b ssh-rsa BBBB;|1|c ONE", None),
-            ("|1|a ssh-rsa AAAA;|1|b ecdsa-x BBBB;|1|c ONE", Some(1)),
+            ("|1|a ssh-rsa AAAA;|1|b ONE", None),
+            ("|1|a ONE;|1|b ONE", Some(2)),
             ("a ONE;192.0.2.1 ssh-rsa AAAA;192.0.2.1 ONE", Some(2)),
             ("a,192.0.2.1 ONE;a ecdsa-x AAAA", Some(1)),
             ("a ONE;a TWO", Some(2)),

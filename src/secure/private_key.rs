@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -81,7 +81,8 @@ impl PrivateKey {
         self.public.clone()
     }
 
-    /// Writes the key to a new PEM file with mode 0600, and its public half to `PATH.pub`.
+    /// Writes the key to a new PEM file with mode 0600, and its public half to `PATH.pub`. On
+    /// Windows, only the owner, the system and the administrators may open the first.
     ///
     /// # Errors
     /// `AlreadyExists` if either file exists. After an error, neither has been created.
@@ -93,10 +94,10 @@ impl PrivateKey {
         };
         let (path, mut public) = (path.as_ref(), path.as_ref().as_os_str().to_owned());
         public.push(".pub");
-        create(path, 0o600, label, self.der.secret_der())?;
+        create(path, create_private, label, self.der.secret_der())?;
         create(
             &PathBuf::from(public),
-            0o644,
+            create_public,
             "PUBLIC KEY",
             self.public.der(),
         )
@@ -154,33 +155,78 @@ fn diagnose(text: &str) -> &'static str {
     }
 }
 
-/// Writes a new PEM file.
-#[cfg_attr(
-    not(unix),
-    expect(unused_variables, reason = "only Unix has file modes")
-)]
-fn create(path: &Path, mode: u32, label: &str, der: &[u8]) -> Result<(), KeyError> {
+/// Writes a new PEM file, which `open` creates.
+fn create(
+    path: &Path,
+    open: fn(&Path) -> io::Result<File>,
+    label: &str,
+    der: &[u8],
+) -> Result<(), KeyError> {
     let text = pem_rfc7468::encode_string(label, LineEnding::LF, der).map(Zeroizing::new);
     let text = text.map_err(|error| KeyError::invalid(path, None, error))?;
-    let mut options = File::options();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
-    let mut file = options
-        .write(true)
-        .create_new(true)
-        .open(path)
-        .map_err(KeyError::io(path))?;
+    let mut file = open(path).map_err(KeyError::io(path))?;
     let written = file
         .write_all(text.as_bytes())
         .and_then(|()| file.sync_all());
+    // Windows does not remove a file that is open without sharing.
+    drop(file);
     written
         .inspect_err(|_| _ = fs::remove_file(path))
         .map_err(KeyError::io(path))
 }
 
+fn create_public(path: &Path) -> io::Result<File> {
+    create_with_mode(path, 0o644)
+}
+
+#[cfg(not(windows))]
+fn create_private(path: &Path) -> io::Result<File> {
+    create_with_mode(path, 0o600)
+}
+
+#[cfg_attr(
+    not(unix),
+    expect(unused_variables, reason = "only Unix has file modes")
+)]
+fn create_with_mode(path: &Path, mode: u32) -> io::Result<File> {
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
+    options.write(true).create_new(true).open(path)
+}
+
+/// Creates a file, and replaces the ACL that it inherits from its directory.
+#[cfg(windows)]
+fn create_private(path: &Path) -> io::Result<File> {
+    use std::os::windows::fs::OpenOptionsExt;
+
+    use windows_permissions::constants::{AccessRights, SeObjectType, SecurityInformation};
+    use windows_permissions::{LocalBox, SecurityDescriptor, wrappers};
+
+    // Full access for the owner, the system and the administrators.
+    let owner_only: LocalBox<SecurityDescriptor> =
+        "D:P(A;;FA;;;OW)(A;;FA;;;SY)(A;;FA;;;BA)".parse()?;
+    let acl = owner_only.dacl().ok_or(io::ErrorKind::InvalidData)?;
+    let access = AccessRights::GenericWrite | AccessRights::ReadControl | AccessRights::WriteDac;
+    // Without sharing, no other process can open the file for reading before the ACL is set.
+    let mut options = File::options();
+    options.access_mode(access.bits()).share_mode(0);
+    let mut file = options.write(true).create_new(true).open(path)?;
+    let kind = SeObjectType::SE_FILE_OBJECT;
+    let parts = SecurityInformation::Dacl | SecurityInformation::ProtectedDacl;
+    if let Err(error) =
+        wrappers::SetSecurityInfo(&mut file, kind, parts, None, None, Some(acl), None)
+    {
+        drop(file);
+        let _ = fs::remove_file(path);
+        return Err(error);
+    }
+    Ok(file)
+}
+
 #[cfg(test)]
 mod tests {
-    use std::io::{self, ErrorKind};
+    use std::io::ErrorKind;
 
     use super::*;
     use crate::key_list::read_public_keys;
@@ -199,6 +245,18 @@ mod tests {
             std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o777,
             0o600
         );
+        #[cfg(windows)]
+        {
+            use windows_permissions::constants::{SeObjectType, SecurityInformation};
+            use windows_permissions::wrappers::GetNamedSecurityInfo;
+            let kind = SeObjectType::SE_FILE_OBJECT;
+            let found = GetNamedSecurityInfo(&path, kind, SecurityInformation::Dacl).unwrap();
+            let text = found.as_sddl().unwrap().into_string().unwrap();
+            assert!(
+                text.starts_with("D:P") && text.matches('(').count() == 3,
+                "{text}"
+            );
+        }
         let refusal = || io::Error::from(other.save(&path).unwrap_err()).kind();
         assert_eq!(refusal(), ErrorKind::AlreadyExists);
         assert_eq!(

@@ -210,7 +210,9 @@ fn measure(options: &Options, report: &mut Report) -> Result<(), Error> {
         rate: options.rate,
         with_tcp: !options.no_tcp,
     };
-    let builder = options.buffers.builder(options.keys.config()?);
+    let builder = options
+        .buffers
+        .builder(options.keys.config(&options.server)?);
     let measured = client::measure(&plan, builder, report);
     report.udp = Monitor::process().totals().udp;
     report.diagnoses.extend(diagnosis::of(&report.tests));

@@ -25,7 +25,10 @@ use crate::error::{Code, Error, log};
 const CHECK_WAIT: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(flags: ConnectOptions) -> Result<(), Error> {
-    let (config, options) = (flags.tcp.apply(flags.keys.config()?), flags.options);
+    let (config, options) = (
+        flags.tcp.apply(flags.keys.config(&flags.server)?),
+        flags.options,
+    );
     let dialer = Arc::new(Dialer::new(flags.server, config, options));
     if let Some(name) = flags.stdio {
         return stdio(&dialer, &name.unwrap_or_default()).await;
