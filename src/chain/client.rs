@@ -325,7 +325,7 @@ impl Shared {
     }
 
     async fn write(&self, write: &Write, attempts: &mut Attempts) -> Result<Outcome, ChainError> {
-        let body = Postcard.encode(write).map_err(invalid)?;
+        let body = Postcard.encode_unchecked(write).map_err(invalid)?;
         self.call(WRITE, body, |_, _| 0, attempts).await
     }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::num::ParseIntError;
 use std::str::FromStr;
 
-use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::msg::Postcard;
 use serde::Serialize;
 
 /// The name of one loss of writes, which an operator can accept.
@@ -18,7 +18,7 @@ pub struct Loss(u32);
 
 impl Loss {
     pub(crate) fn of(facts: &impl Serialize) -> Loss {
-        let encoded = Postcard.encode(facts);
+        let encoded = Postcard.encode_unchecked(facts);
         Loss(crc32c::crc32c(&encoded.expect("postcard encodes numbers")))
     }
 }

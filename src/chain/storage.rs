@@ -310,7 +310,9 @@ impl Storage {
             writes,
             committed: after,
         };
-        let bytes = Postcard.encode(&record).map_err(io::Error::other)?;
+        let bytes = Postcard
+            .encode_unchecked(&record)
+            .map_err(io::Error::other)?;
         let directory = self.directory.clone();
         blocking(move || Ok(files::write_aside(&directory, UNCOMMITTED, &bytes)?)).await
     }

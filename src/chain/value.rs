@@ -10,7 +10,7 @@ use crate::error::FormatError;
 const VERSION: u8 = 1;
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    let encoded = Postcard.encode(&(VERSION, value));
+    let encoded = Postcard.encode_unchecked(&(VERSION, value));
     encoded.expect("postcard encodes numbers, strings and lists")
 }
 

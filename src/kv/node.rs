@@ -13,7 +13,7 @@ use aqueduct_raft::internal::{
 use aqueduct_raft::{OpenError, PeerHealth, PeerIdentity, RaftNet, RaftService};
 use aqueduct_rpc::internal::reserve_for_nodes;
 use aqueduct_rpc::msg::tokio::RpcServer;
-use aqueduct_rpc::msg::{Codec, CodecError, Postcard, ServerConfig};
+use aqueduct_rpc::msg::{CodecError, Postcard, ServerConfig};
 use openraft::{BasicNode, Raft, ServerState};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -297,7 +297,7 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
 /// Returns a fingerprint of the limits, which peers compare. Nodes with different limits would
 /// disagree on which commands succeed.
 fn limits_fingerprint(limits: &Limits) -> Result<String, CodecError> {
-    let bytes = Postcard.encode(limits)?;
+    let bytes = Postcard.encode_unchecked(limits)?;
     Ok(format!("limits {:08x}", crc32c::crc32c(&bytes)))
 }
 

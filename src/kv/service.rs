@@ -230,7 +230,7 @@ fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
 }
 
 fn encode(value: &impl Serialize) -> Result<Bytes, Status> {
-    let encoded = Postcard.encode(value);
+    let encoded = Postcard.encode_unchecked(value);
     encoded.map_err(|error| Status::new(code::MALFORMED, error.to_string()))
 }
 

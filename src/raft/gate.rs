@@ -9,7 +9,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use aqueduct_net::system_clock;
-use aqueduct_rpc::msg::{Codec, Hello, Postcard};
+use aqueduct_rpc::msg::{Hello, Postcard};
 use openraft::RaftTypeConfig;
 use tokio::sync::{Notify, watch};
 
@@ -377,7 +377,10 @@ impl<C: RaftTypeConfig> RedbLog<C> {
 
 /// Encodes a node ID. If that fails, the result is empty and matches no node.
 pub(crate) fn encode_id(id: &impl serde::Serialize) -> EncodedId {
-    Postcard.encode(id).map(Vec::from).unwrap_or_default()
+    Postcard
+        .encode_unchecked(id)
+        .map(Vec::from)
+        .unwrap_or_default()
 }
 
 fn random_id() -> io::Result<u128> {

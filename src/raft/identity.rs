@@ -1,6 +1,6 @@
 //! [`PeerIdentity`]: a cluster ID and a node ID.
 
-use aqueduct_rpc::msg::{Codec, CodecError, NAME_BYTES_MAX, Postcard};
+use aqueduct_rpc::msg::{CodecError, NAME_BYTES_MAX, Postcard};
 use bytes::Bytes;
 use serde::Serialize;
 
@@ -28,7 +28,7 @@ impl PeerIdentity {
     /// # Errors
     /// [`CodecError`] if the node ID cannot be encoded, or its encoding exceeds 64 bytes.
     pub fn of<N: Serialize>(cluster: u128, node: &N) -> Result<Self, CodecError> {
-        let node = Postcard.encode(node)?;
+        let node = Postcard.encode_unchecked(node)?;
         if node.len() > NAME_BYTES_MAX {
             return Err(CodecError::new("the encoded node ID exceeds 64 bytes"));
         }

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::msg::Postcard;
 use openraft::{BasicNode, CommittedLeaderId, Membership};
 use serde::de::DeserializeOwned;
 
@@ -18,7 +18,7 @@ pub(crate) type SeveralId<N> = (u64, N, u64);
 /// Returns whether this build has the feature.
 pub(crate) fn is_single_term_leader() -> bool {
     // The leader ID is then only the term, which here encodes as one byte.
-    let id = Postcard.encode(&CommittedLeaderId::new(1, 1_u64));
+    let id = Postcard.encode_unchecked(&CommittedLeaderId::new(1, 1_u64));
     id.is_ok_and(|bytes| bytes.len() == 1)
 }
 

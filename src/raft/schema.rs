@@ -64,7 +64,7 @@ impl Schema {
     /// # Errors
     /// If it exceeds 1 MiB.
     pub fn encode(&self) -> Result<Bytes, String> {
-        let bytes = Postcard.encode(&(FORMAT, self));
+        let bytes = Postcard.encode_unchecked(&(FORMAT, self));
         let bytes = bytes.ok().filter(|it| it.len() <= SCHEMA_BYTES_MAX);
         bytes.ok_or_else(|| "the description of the replicated types exceeds 1 MiB".into())
     }

@@ -185,7 +185,11 @@ impl<C: RaftTypeConfig> RaftService<C> {
         // openraft stops permanently if a vote names no node.
         let node = vote.leader_id().voted_for();
         let node = node.ok_or_else(|| malformed("the vote names no candidate"))?;
-        let is_sender = || Postcard.encode(&node).is_ok_and(|name| name == peer.node);
+        let is_sender = || {
+            Postcard
+                .encode_unchecked(&node)
+                .is_ok_and(|name| name == peer.node)
+        };
         match self.settings.keys.0.is_empty() || is_sender() {
             true => Ok(()),
             false => Err(malformed("the vote names another node than the sender")),

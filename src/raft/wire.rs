@@ -63,7 +63,9 @@ pub(super) const TRAILER_BYTES: usize = 16;
 pub fn wire_version<N: NodeId>() -> u16 {
     // With `single-term-leader`, a leader ID is only the term, which here encodes as one byte.
     let id = CommittedLeaderId::<N>::new(1, N::default());
-    let is_single = Postcard.encode(&id).is_ok_and(|bytes| bytes.len() == 1);
+    let is_single = Postcard
+        .encode_unchecked(&id)
+        .is_ok_and(|bytes| bytes.len() == 1);
     WIRE_0_9 | if is_single { WIRE_SINGLE_TERM } else { 0 }
 }
 

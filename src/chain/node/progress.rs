@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::msg::Postcard;
 use tokio::time::{sleep, timeout};
 
 use super::shared::Shared;
@@ -60,7 +60,7 @@ pub(super) async fn is_reached_by<S: StateMachine>(
     tail: &Member,
     me: &Member,
 ) -> bool {
-    let body = Postcard.encode(me).unwrap_or_default();
+    let body = Postcard.encode_unchecked(me).unwrap_or_default();
     let call = shared.peers.call(tail, REACH, body);
     match timeout(shared.config.lease * 2, call).await {
         Ok(Ok(Ok(is_reached))) => is_reached,

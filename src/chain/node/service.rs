@@ -193,7 +193,7 @@ impl<S: StateMachine> ReplicaService<S> {
         let tail = chain.members.last().filter(|tail| tail.lease != lease)?;
         let call = shared
             .peers
-            .call(tail, VERSION, Postcard.encode(&chain.id).ok()?);
+            .call(tail, VERSION, Postcard.encode_unchecked(&chain.id).ok()?);
         let ack = call.await.ok()?.ok()?;
         shared.with(|core| core.replica.handle_version(ack)).ok()
     }
@@ -251,7 +251,7 @@ async fn request<T: DeserializeOwned>(body: BodyReader) -> Result<Result<T, Reje
 }
 
 fn respond<T: Serialize>(result: &Result<T, Rejection>) -> Result<Reply, Status> {
-    reply(Postcard.encode(result))
+    reply(Postcard.encode_unchecked(result))
 }
 
 /// Responds with a type of the application, unless the client would fail to read it.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aqueduct_raft::internal::{Draft, Scratch};
 use aqueduct_rpc::internal::TaskClock;
-use aqueduct_rpc::msg::{CallOptions, Codec, Postcard, RpcError};
+use aqueduct_rpc::msg::{CallOptions, Postcard, RpcError};
 use tokio::io::AsyncWriteExt;
 
 use super::connections::CallError;
@@ -145,7 +145,9 @@ impl KvClient {
         file.set_len(0)?;
         file.rewind()?;
         let mut file = tokio::fs::File::from_std(file.try_clone()?);
-        let request = Postcard.encode(&consistency).map_err(io::Error::other)?;
+        let request = Postcard
+            .encode_unchecked(&consistency)
+            .map_err(io::Error::other)?;
         let started = async {
             let client = self.shared.router.connect(address).await?;
             let (mut writer, reader) = client.call_streaming(BACKUP, &CallOptions::default())?;

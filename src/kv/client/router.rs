@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 use aqueduct_rpc::msg::tokio::RpcClient;
-use aqueduct_rpc::msg::{Codec, Postcard, RpcError, code};
+use aqueduct_rpc::msg::{Postcard, RpcError, code};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -501,7 +501,9 @@ impl Cause {
 
 impl Call {
     fn new(method: u16, request: &impl Serialize, target: Target) -> Result<Self, KvError> {
-        let body = Postcard.encode(request).map_err(|_| KvError::Nonsense)?;
+        let body = Postcard
+            .encode_unchecked(request)
+            .map_err(|_| KvError::Nonsense)?;
         if body.len() > REQUEST_BYTES_MAX {
             let what = format!(
                 "the request has {} bytes; the limit is {REQUEST_BYTES_MAX}",

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
-use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::msg::Postcard;
 use tokio::task::JoinSet;
 
 use super::addresses::LEARNED_MAX;
@@ -108,7 +108,9 @@ pub(super) async fn find_leader(
 async fn view(nodes: &Connections, address: &str, known: Option<String>) -> Result<View, String> {
     let (wait, mut leader) = (nodes.wait(nodes.config.timeout), None);
     if known.is_some() {
-        let request = Postcard.encode(&known).map_err(|it| it.to_string())?;
+        let request = Postcard
+            .encode_unchecked(&known)
+            .map_err(|it| it.to_string())?;
         leader = match nodes.call(address, LEADER, request, wait).await {
             Ok(Outcome::Done(leader)) => Some(leader),
             Ok(_) => return Err("the node has stopped".into()),

@@ -36,7 +36,7 @@ impl<S: StateMachine> Machine for S {
     }
 
     fn encode(self: Box<Self>) -> Result<Bytes, CodecError> {
-        let (fingerprint, bytes) = (Fingerprint::of(&self)?, Postcard.encode(&self)?);
+        let (fingerprint, bytes) = (Fingerprint::of(&self)?, Postcard.encode_unchecked(&self)?);
         // Make room for the decoded copy.
         drop(self);
         fingerprint.verify(decode_accepted::<S>(&bytes))?;

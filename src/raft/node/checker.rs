@@ -48,7 +48,7 @@ impl Checker {
 
 #[cfg(test)]
 mod tests {
-    use aqueduct_rpc::msg::{Codec, Postcard};
+    use aqueduct_rpc::msg::Postcard;
     use serde::{Deserialize, Deserializer, Serialize};
 
     use super::*;
@@ -84,7 +84,9 @@ mod tests {
                 key: None,
                 encoded,
             };
-            let body = Postcard.encode(&Operation::Command(command)).unwrap();
+            let body = Postcard
+                .encode_unchecked(&Operation::Command(command))
+                .unwrap();
             async move { (divisor, checker.check(body).await.is_ok()) }
         };
         let checks = tokio::task::JoinSet::from_iter((0..=255).map(check));

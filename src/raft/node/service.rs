@@ -73,7 +73,7 @@ impl NodeService {
                 let needs = Postcard.decode(&body).map_err(CodecError::refuse)?;
                 reply(self.leading.read_index(needs).await)
             }
-            STATUS => Ok(Postcard.encode(&self.status())?),
+            STATUS => Ok(Postcard.encode_unchecked(&self.status())?),
             _ => Err(Status::refused(code::UNKNOWN_METHOD, "no such method")),
         }
     }
@@ -95,5 +95,5 @@ impl NodeService {
 }
 
 fn reply<T: Serialize>(result: Result<T, RequestError>) -> Result<Bytes, Status> {
-    Ok(Postcard.encode(&result.map_err(Rejection::from))?)
+    Ok(Postcard.encode_unchecked(&result.map_err(Rejection::from))?)
 }

@@ -97,7 +97,9 @@ impl State {
         let mut outcome = self.execute(command.version, &command.encoded)?;
         if let Outcome::Applied(_, response) = &mut outcome {
             limit(response);
-            let kept = Postcard.encode(&outcome).map_err(|it| it.to_string())?;
+            let kept = Postcard
+                .encode_unchecked(&outcome)
+                .map_err(|it| it.to_string())?;
             self.sessions.record(session, seq, kept);
         }
         Ok(outcome)

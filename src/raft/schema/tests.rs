@@ -145,7 +145,7 @@ fn a_hostile_schema_is_refused_within_bounds() {
     assert!(endless.is_err_and(|why| why.contains("too large")));
     let schema = |state: Shape| {
         let (command, response) = (ring(1), ring(1));
-        Postcard.encode(&(
+        Postcard.encode_unchecked(&(
             FORMAT,
             [Types {
                 state,

@@ -52,9 +52,24 @@ impl CodecError {
 pub trait Codec {
     /// Encodes a value.
     ///
+    /// [`Postcard`] and [`Json`] then decode it, and fail unless that gives the same value. They
+    /// compare what the two values serialize, so a field with `#[serde(skip)]` is not compared. They
+    /// ignore the order within a collection, and compare strings by their length. For a borrowed
+    /// value, use their `encode_unchecked`.
+    ///
+    /// ```
+    /// # use aqueduct_rpc as aqueduct;
+    /// use aqueduct::msg::{Codec, Json, Postcard};
+    ///
+    /// assert!(Postcard.encode(&serde_json::json!([1, 2])).is_err());
+    /// assert!(Json.encode(&Some(f64::INFINITY)).is_err());
+    /// assert_eq!(&Json.encode_unchecked("borrowed")?[..], br#""borrowed""#);
+    /// # Ok::<(), aqueduct::msg::CodecError>(())
+    /// ```
+    ///
     /// # Errors
-    /// If serialization fails.
-    fn encode<T: Serialize>(&self, value: &T) -> Result<Bytes, CodecError>;
+    /// [`CodecError::Encode`], which names the likely cause.
+    fn encode<T: Serialize + DeserializeOwned>(&self, value: &T) -> Result<Bytes, CodecError>;
 
     /// Decodes a value.
     ///
@@ -65,9 +80,9 @@ pub trait Codec {
 
 /// The compact postcard format. Both sides must use the same types.
 ///
-/// It stores neither field names nor type tags. It therefore writes, but cannot read, a
-/// `serde_json::Value` or a type with serde's `skip_serializing_if`, `untagged` or `tag`.
-/// [`Postcard::encode_checked`] refuses such values.
+/// It stores neither field names nor type tags. It therefore cannot carry a `serde_json::Value`,
+/// a type with serde's `skip_serializing_if`, `untagged` or `tag`, or a variant that is declared
+/// after a skipped one. [`Codec::encode`] refuses such values.
 ///
 /// It decodes at most 256 levels of nesting, so that a recursive type cannot overflow the stack.
 /// Each struct, tuple, collection, `Some` and enum variant with data is one level.
@@ -76,22 +91,23 @@ pub struct Postcard;
 
 /// The JSON format.
 ///
-/// It does not decode a value that is nested 128 levels deep.
+/// It cannot carry a number that is not finite, `Some(None)`, or a value that is nested 128 levels
+/// deep. [`Codec::encode`] refuses such values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Json;
 
 impl Postcard {
-    /// Encodes a value, and checks that decoding gives the same value. The order within a collection
-    /// may differ, as that of a `HashMap` does, and strings are compared by their length. Fields
-    /// with `#[serde(skip)]` are not compared.
+    /// Encodes a value without decoding it, so the value may borrow. If postcard cannot carry the
+    /// value, **the receiver may read another one**.
     ///
-    /// ```
-    /// # use aqueduct_rpc as aqueduct;
-    /// use aqueduct::msg::Postcard;
-    ///
-    /// assert!(Postcard.encode_checked(&vec![1, 2]).is_ok());
-    /// assert!(Postcard.encode_checked(&serde_json::json!([1, 2])).is_err());
-    /// ```
+    /// # Errors
+    /// If serialization fails.
+    pub fn encode_unchecked<T: Serialize + ?Sized>(&self, value: &T) -> Result<Bytes, CodecError> {
+        let bytes = postcard::to_stdvec(value).map_err(CodecError::encode)?;
+        Ok(bytes.into())
+    }
+
+    /// The same as [`Codec::encode`].
     ///
     /// # Errors
     /// [`CodecError::Encode`], which names the likely cause.
@@ -99,14 +115,14 @@ impl Postcard {
         &self,
         value: &T,
     ) -> Result<Bytes, CodecError> {
-        self.encode_within(value, usize::MAX)
+        self.encode(value)
     }
 
-    /// Like [`Postcard::encode_checked`], with a limit on the size. The work on a value that exceeds
+    /// Like [`Codec::encode`], with a limit on the size. The work on a value that exceeds
     /// it does not grow with the value.
     ///
     /// # Errors
-    /// As [`Postcard::encode_checked`].
+    /// As [`Codec::encode`].
     #[doc(hidden)]
     pub fn encode_within<T: Serialize + DeserializeOwned>(
         &self,
@@ -115,12 +131,24 @@ impl Postcard {
     ) -> Result<Bytes, CodecError> {
         // The fingerprint comes first, because it stops at the limits and the encoder does not.
         let fingerprint = Fingerprint::within(value, DEPTH_MAX, bytes_max)?;
-        let bytes = self.encode(value)?;
+        let bytes = self.encode_unchecked(value)?;
         if bytes.len() > bytes_max {
             return Err(CodecError::Encode(too_large(bytes_max)));
         }
         fingerprint.verify(self.decode::<T>(&bytes))?;
         Ok(bytes)
+    }
+}
+
+impl Json {
+    /// Encodes a value without decoding it, so the value may borrow, and the receiver may read it as
+    /// another type. A number that is not finite and `Some(None)` both become `null`.
+    ///
+    /// # Errors
+    /// If serialization fails.
+    pub fn encode_unchecked<T: Serialize + ?Sized>(&self, value: &T) -> Result<Bytes, CodecError> {
+        let bytes = serde_json::to_vec(value).map_err(CodecError::encode)?;
+        Ok(bytes.into())
     }
 }
 
@@ -154,9 +182,8 @@ fn explain(error: postcard::Error) -> CodecError {
 }
 
 impl Codec for Postcard {
-    fn encode<T: Serialize>(&self, value: &T) -> Result<Bytes, CodecError> {
-        let bytes = postcard::to_stdvec(value).map_err(CodecError::encode)?;
-        Ok(bytes.into())
+    fn encode<T: Serialize + DeserializeOwned>(&self, value: &T) -> Result<Bytes, CodecError> {
+        self.encode_within(value, usize::MAX)
     }
 
     fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CodecError> {
@@ -167,9 +194,10 @@ impl Codec for Postcard {
 }
 
 impl Codec for Json {
-    fn encode<T: Serialize>(&self, value: &T) -> Result<Bytes, CodecError> {
-        let bytes = serde_json::to_vec(value).map_err(CodecError::encode)?;
-        Ok(bytes.into())
+    fn encode<T: Serialize + DeserializeOwned>(&self, value: &T) -> Result<Bytes, CodecError> {
+        let bytes = self.encode_unchecked(value)?;
+        Fingerprint::verify_json(value, self.decode(&bytes))?;
+        Ok(bytes)
     }
 
     fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, CodecError> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aqueduct::Config;
 use aqueduct::msg::tokio::RpcClient;
-use aqueduct::msg::{self, Codec, Hello, Postcard, RpcError};
+use aqueduct::msg::{self, Hello, Postcard, RpcError};
 use aqueduct::tokio::{Endpoint, Stream};
 use aqueduct_chain::internal::Frame;
 use aqueduct_chain::{Chain, ChainNode, NodeConfig, Store};
@@ -239,7 +239,7 @@ async fn call(client: &RpcClient, method: u16, body: Bytes) -> String {
 }
 
 fn encode(value: &impl serde::Serialize) -> Vec<u8> {
-    Postcard.encode(value).unwrap().to_vec()
+    Postcard.encode_unchecked(value).unwrap().to_vec()
 }
 
 fn with_length(bytes: &[u8]) -> Vec<u8> {

@@ -112,7 +112,7 @@ fn draw_requests(random: &mut Random, lease: u64, learner: &str) -> Vec<(u16, By
     }));
     // These add a learner, set the voters and remove a learner.
     let change = match random.below(3) {
-        0 => Postcard.encode(&(0_u8, 8_u64, learner)),
+        0 => Postcard.encode_unchecked(&(0_u8, 8_u64, learner)),
         1 => Postcard.encode(&(1_u8, vec![1_u64, 2, 3])),
         _ => Postcard.encode(&(2_u8, 8_u64)),
     };

@@ -20,7 +20,7 @@ const DONE: u8 = 0;
 
 /// Sends one request more than node 1 admits, and returns once one has been refused.
 async fn fill(cluster: &Cluster, method: u16, request: impl Serialize) -> JoinSet<()> {
-    let (mut calls, body) = (JoinSet::new(), Postcard.encode(&request).unwrap());
+    let (mut calls, body) = (JoinSet::new(), Postcard.encode_unchecked(&request).unwrap());
     let mut clients = Vec::new();
     for _ in 0..48 {
         clients.push(cluster.connect(1).await);

@@ -53,7 +53,7 @@ async fn serve_unless(is_stuck: fn(&[u8]) -> bool, script: fn(&CallCx, &[u8]) ->
 }
 
 fn done(answer: impl serde::Serialize) -> Bytes {
-    Postcard.encode(&(0_u8, answer)).unwrap()
+    Postcard.encode_unchecked(&(0_u8, answer)).unwrap()
 }
 
 /// Returns the report of a leader, whose founding ID a client asks for.
@@ -75,7 +75,7 @@ fn report() -> Bytes {
 }
 
 fn invalid(why: &str) -> Bytes {
-    Postcard.encode(&(5_u8, why)).unwrap()
+    Postcard.encode_unchecked(&(5_u8, why)).unwrap()
 }
 
 fn client_of(address: String) -> KvClient {

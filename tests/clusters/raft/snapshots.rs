@@ -253,8 +253,8 @@ fn encode_request(data: &[u8], sum: u32, bytes: u64) -> Vec<u8> {
 }
 
 fn postcard_of(value: &impl serde::Serialize) -> Bytes {
-    use aqueduct::msg::{Codec, Postcard};
-    Postcard.encode(value).unwrap()
+    use aqueduct::msg::Postcard;
+    Postcard.encode_unchecked(value).unwrap()
 }
 
 #[test]

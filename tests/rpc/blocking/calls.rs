@@ -42,11 +42,11 @@ fn rpc_calls_round_trip_raw_bytes_and_serialized_values() {
             .expect("a response");
         assert_eq!(sum, 321);
         let value: (String, i32) = client
-            .call_value(&Json, ECHO, &("seven", -7))
+            .call_value(&Json, ECHO, &("seven".to_owned(), -7))
             .expect("a response");
         assert_eq!(value, ("seven".to_owned(), -7));
         let error = client
-            .call_value::<_, u64>(&Json, SUM, &"no numbers")
+            .call_value::<_, u64>(&Json, SUM, &"no numbers".to_owned())
             .expect_err("malformed");
         assert!(!error.maybe_executed(), "{error}");
         client.notify(9, "by the way".into()).expect("open");

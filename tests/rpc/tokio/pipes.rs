@@ -56,7 +56,9 @@ async fn rpc_calls_round_trip_raw_bytes_and_serialized_values() {
     let value = ("seven".to_owned(), -7);
     let echo: (String, i32) = client.call_value(&Json, ECHO, &value).await.unwrap();
     assert_eq!(echo, value);
-    let error = client.call_value::<_, u64>(&Json, SUM, &"no numbers").await;
+    let error = client
+        .call_value::<_, u64>(&Json, SUM, &"no numbers".to_owned())
+        .await;
     assert!(!error.unwrap_err().maybe_executed());
     client.notify(9, "by the way".into()).unwrap();
     assert_eq!(fixture.notified.recv().await.unwrap(), "by the way");

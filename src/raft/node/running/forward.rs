@@ -147,7 +147,9 @@ impl Running {
         let failed = |why: &dyn ToString| format!("the leader, node {id}: {}", why.to_string());
         let link = self.leading.local.link(&leader, errand).await;
         let link = link.map_err(|why| RequestError::Unavailable(failed(&why)))?;
-        let body = Postcard.encode(request).map_err(RequestError::invalid)?;
+        let body = Postcard
+            .encode_unchecked(request)
+            .map_err(RequestError::invalid)?;
         let calling = async {
             let response = link.call(method, body).await.map_err(|error| match error {
                 error if error.maybe_executed() => RequestError::Unknown(failed(&error)),

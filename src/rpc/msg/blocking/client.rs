@@ -124,11 +124,12 @@ impl RpcClient {
         }
     }
 
-    /// Calls a method, using `codec` to encode the request and decode the response.
+    /// Calls a method, using `codec` to encode the request and decode the response. For a borrowed
+    /// request, pass the result of the codec's `encode_unchecked` to [`RpcClient::call`].
     ///
     /// # Errors
     /// As [`RpcClient::call`], or [`RpcError::Protocol`] if the response cannot be decoded.
-    pub fn call_value<Q: Serialize, A: DeserializeOwned>(
+    pub fn call_value<Q: Serialize + DeserializeOwned, A: DeserializeOwned>(
         &self,
         codec: &impl Codec,
         method: u16,

@@ -34,11 +34,21 @@ impl Fingerprint {
         levels: usize,
         bytes_max: usize,
     ) -> Result<Self, CodecError> {
-        let size = &Size {
+        Self::compute(value, Format::Postcard, levels, bytes_max)
+    }
+
+    fn compute<T: Serialize>(
+        value: &T,
+        format: Format,
+        levels: usize,
+        bytes_max: usize,
+    ) -> Result<Self, CodecError> {
+        let encoding = &Encoding {
+            format,
             max: bytes_max,
             left: Cell::new(bytes_max),
         };
-        let hash = value.serialize(Hasher { levels, size });
+        let hash = value.serialize(Hasher { levels, encoding });
         hash.map(Fingerprint).map_err(CodecError::encode)
     }
 
@@ -54,10 +64,36 @@ impl Fingerprint {
         };
         Err(CodecError::Encode(format!(
             "postcard cannot read this `{}` back: {why}. Its `Serialize` and `Deserialize` must \
-             agree, without relying on field names or type tags as `serde_json::Value` does",
+             agree, without relying on field names or type tags as `serde_json::Value` does. A \
+             variant with `#[serde(skip)]` must come last",
             std::any::type_name::<T>()
         )))
     }
+
+    /// Like [`Fingerprint::verify`], for the result of decoding the JSON of `value`.
+    pub(super) fn verify_json<T: Serialize>(
+        value: &T,
+        decoded: Result<T, CodecError>,
+    ) -> Result<(), CodecError> {
+        let of = |value| Self::compute(value, Format::Json, usize::MAX, usize::MAX);
+        let why = match &decoded {
+            Ok(decoded) if of(decoded)? == of(value)? => return Ok(()),
+            Ok(_) => "it decodes as another value".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(CodecError::Encode(format!(
+            "JSON cannot read this `{}` back: {why}. JSON writes `null` for `Some(None)` and for a \
+             number that is not finite. If the receiver has another type, use `encode_unchecked`",
+            std::any::type_name::<T>()
+        )))
+    }
+}
+
+/// A value may serialize differently in each format, and only JSON can omit a field.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Format {
+    Postcard,
+    Json,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -81,11 +117,12 @@ fn mix(first: u64, second: u64) -> u64 {
 struct Hasher<'a> {
     /// The levels that the value may still open.
     levels: usize,
-    size: &'a Size,
+    encoding: &'a Encoding,
 }
 
-/// The limit on the bytes of an encoding, and at most how many of them are left.
-struct Size {
+/// The format of an encoding, the limit on its bytes, and at most how many of them are left.
+struct Encoding {
+    format: Format,
     max: usize,
     left: Cell<usize>,
 }
@@ -99,10 +136,10 @@ impl<'a> Hasher<'a> {
     /// Counts the length of a string or a collection. Each element takes a byte besides the lengths
     /// within it, unless its type is empty.
     fn count(self, len: usize) -> Result<u64, Error> {
-        let left = self.size.left.get().checked_sub(len);
-        self.size
+        let left = self.encoding.left.get().checked_sub(len);
+        self.encoding
             .left
-            .set(left.ok_or_else(|| Error(too_large(self.size.max)))?);
+            .set(left.ok_or_else(|| Error(too_large(self.encoding.max)))?);
         Ok(len as u64)
     }
 
@@ -225,6 +262,7 @@ impl<'a> ser::Serializer for Hasher<'a> {
 
     fn serialize_map(self, len: Option<usize>) -> Result<Unordered<'a>, Error> {
         let why = "postcard cannot write a map of unknown length, as `#[serde(flatten)]` makes";
+        let len = len.or(self.is_human_readable().then_some(0));
         self.count(len.ok_or_else(|| Error(why.into()))?)?;
         self.unordered()
     }
@@ -252,7 +290,7 @@ impl<'a> ser::Serializer for Hasher<'a> {
     }
 
     fn is_human_readable(&self) -> bool {
-        false
+        self.encoding.format == Format::Json
     }
 }
 
@@ -269,6 +307,10 @@ macro_rules! ordered {
             }
 
             $(fn skip_field(&mut self, name: $name) -> Result<(), Error> {
+                if self.hasher.encoding.format == Format::Json {
+                    self.hash = mix(self.hash, u64::MAX);
+                    return Ok(());
+                }
                 Err(Error(format!(
                     "postcard cannot read a value that omits the field `{name}`; remove its \
                      `skip_serializing_if`"

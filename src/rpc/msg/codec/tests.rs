@@ -22,7 +22,7 @@ fn put(ttl: Option<u8>, key: u8, value: &[u8]) -> Put {
 
 #[track_caller]
 fn assert_refused<T: Serialize + DeserializeOwned>(value: T, cause: &str) {
-    let result = Postcard.encode_checked(&value);
+    let result = Postcard.encode(&value);
     assert!(
         matches!(&result, Err(CodecError::Encode(why)) if why.contains(cause)),
         "{result:?}"
@@ -32,7 +32,7 @@ fn assert_refused<T: Serialize + DeserializeOwned>(value: T, cause: &str) {
 #[test]
 fn a_value_that_shares_its_encoding_with_another_is_refused() {
     let (sent, other) = (put(None, 1, &[7, 0]), put(Some(2), 7, &[]));
-    assert_eq!(Postcard.encode(&sent), Postcard.encode_checked(&other));
+    assert_eq!(Postcard.encode_unchecked(&sent), Postcard.encode(&other));
     assert_refused(sent, "`ttl`; remove its `skip_serializing_if`");
 
     // serde does not report the omission of a field that has no name.
@@ -43,6 +43,67 @@ fn a_value_that_shares_its_encoding_with_another_is_refused() {
         Vec<u8>,
     );
     assert_refused(Unnamed(None, 1, vec![7, 0]), "another value");
+}
+
+/// serde counts a skipped variant when it writes, but not when it reads.
+#[test]
+fn a_variant_after_a_skipped_one_is_refused() {
+    #[derive(Serialize, Deserialize)]
+    enum Order {
+        Show(u8),
+        #[serde(skip)]
+        _Local,
+        Keep(u8),
+        Erase(u8),
+    }
+    assert!(Postcard.encode(&Order::Show(1)).is_ok());
+    assert_refused(Order::Keep(1), "`#[serde(skip)]` must come last");
+    assert_refused(Order::Erase(1), "`#[serde(skip)]` must come last");
+}
+
+#[test]
+fn json_refuses_what_it_would_change() {
+    let results = [
+        Json.encode(&f64::NAN),
+        Json.encode(&vec![Some(f32::INFINITY)]),
+        Json.encode(&Some(None::<u8>)),
+        Json.encode(&Some(())),
+    ];
+    for result in results {
+        assert!(
+            matches!(&result, Err(CodecError::Encode(why)) if why.contains("writes `null`")),
+            "{result:?}"
+        );
+    }
+}
+
+#[test]
+fn json_accepts_what_relies_on_names() {
+    #[derive(PartialEq, Debug, Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum Tagged {
+        Open {
+            put: Put,
+            #[serde(flatten)]
+            rest: HashMap<String, serde_json::Value>,
+        },
+    }
+    let rest = (0..50).map(|it| (it.to_string(), serde_json::json!([it, -1, 0.5, null])));
+    let (put, rest) = (put(None, 1, &[7]), rest.collect());
+    let value = (Tagged::Open { put, rest }, IpAddr::from([127, 0, 0, 1]));
+    assert_eq!(Json.decode(&Json.encode(&value).unwrap()), Ok(value));
+}
+
+proptest::proptest! {
+    #[test]
+    fn json_keeps_every_bit_of_a_finite_number(bits: (u64, u32)) {
+        let (double, single) = (f64::from_bits(bits.0), f32::from_bits(bits.1));
+        let arrived = Json.encode(&(double, single)).and_then(|it| Json.decode::<(f64, f32)>(&it));
+        assert_eq!(
+            arrived.ok().map(|it| (it.0.to_bits(), it.1.to_bits())),
+            (double.is_finite() && single.is_finite()).then_some(bits)
+        );
+    }
 }
 
 #[test]
@@ -63,7 +124,7 @@ fn errors_name_what_postcard_cannot_read() {
     );
     assert_refused(Untagged::Number(1), "`untagged`");
     assert_refused(Flat { rest: [].into() }, "flatten");
-    let unchecked = Postcard.encode(&put(None, 9, &[])).unwrap();
+    let unchecked = Postcard.encode_unchecked(&put(None, 9, &[])).unwrap();
     let error = Postcard.decode::<Put>(&unchecked).unwrap_err();
     assert!(error.to_string().contains("skip_serializing_if"), "{error}");
 }
@@ -76,8 +137,8 @@ fn unordered_collections_and_skipped_caches_are_accepted() {
     let sets: HashMap<String, HashSet<i128>> = sets.collect();
     let (heap, address) = (BinaryHeap::from_iter(0..50), IpAddr::from([127, 0, 0, 1]));
     let value = (Cached(1, 2), sets, heap, address, f64::NAN);
-    let bytes = Postcard.encode_checked(&value).unwrap();
-    assert_eq!(bytes, Postcard.encode(&value).unwrap());
+    let bytes = Postcard.encode(&value).unwrap();
+    assert_eq!(bytes, Postcard.encode_unchecked(&value).unwrap());
     assert_eq!(postcard::from_bytes::<Cached>(&bytes).unwrap().1, 0);
 }
 
@@ -97,7 +158,7 @@ fn a_map_that_is_stored_as_json_text_is_accepted() {
         }
     }
     let value = Text((0..50).zip(1..).collect());
-    let bytes = Postcard.encode_checked(&value).unwrap();
+    let bytes = Postcard.encode(&value).unwrap();
     assert_eq!(Postcard.decode(&bytes), Ok(value));
 }
 
@@ -154,11 +215,11 @@ fn nest(wrap: Wrap, times: usize) -> Nest {
 fn every_kind_of_nesting_has_the_same_limit() {
     for (wrap, levels) in WRAPS {
         let deepest = nest(wrap, DEPTH_MAX / levels);
-        let bytes = Postcard.encode_checked(&deepest).unwrap();
+        let bytes = Postcard.encode(&deepest).unwrap();
         assert_eq!(Postcard.decode(&bytes).as_ref(), Ok(&deepest));
 
         let deeper = Nest::Newtype(deepest.into());
-        let bytes = Postcard.encode(&deeper).unwrap();
+        let bytes = Postcard.encode_unchecked(&deeper).unwrap();
         let refused = Postcard.decode::<Nest>(&bytes);
         assert_eq!(refused, Err(CodecError::Decode(too_deep())));
         assert_refused(deeper, "more than 256 levels");
@@ -171,14 +232,14 @@ fn a_million_levels_do_not_overflow_the_stack() {
     assert_eq!(refused, Err(CodecError::Decode(too_deep())));
     // Dropping it would recurse too.
     let value = std::mem::ManuallyDrop::new(nest(WRAPS[0].0, 1_000_000));
-    let refused = Postcard.encode_checked(&*value);
+    let refused = Postcard.encode(&*value);
     assert_eq!(refused, Err(CodecError::Encode(too_deep())));
 }
 
 #[test]
 fn width_does_not_count_as_depth() {
     let wide = Nest::InList((0..1_000).map(|_| nest(WRAPS[4].0, 10)).collect());
-    let bytes = Postcard.encode_checked(&wide).unwrap();
+    let bytes = Postcard.encode(&wide).unwrap();
     assert_eq!(Postcard.decode(&bytes), Ok(wide));
 }
 

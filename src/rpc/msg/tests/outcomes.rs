@@ -6,6 +6,7 @@ use serde::{Serialize, Serializer};
 use super::*;
 
 /// A value whose serialization fails.
+#[derive(serde::Deserialize)]
 struct Unserializable;
 
 impl Serialize for Unserializable {

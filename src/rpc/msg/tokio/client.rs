@@ -244,14 +244,15 @@ impl RpcClient {
         })
     }
 
-    /// Calls a method, using `codec` to encode the request and decode the response.
+    /// Calls a method, using `codec` to encode the request and decode the response. For a borrowed
+    /// request, pass the result of the codec's `encode_unchecked` to [`RpcClient::call`].
     ///
     /// # Errors
     /// As [`RpcClient::call`], or [`RpcError::Protocol`] if the response cannot be decoded.
     ///
     /// # Cancel safety
     /// As [`RpcClient::call`].
-    pub async fn call_value<Q: Serialize, A: DeserializeOwned>(
+    pub async fn call_value<Q: Serialize + DeserializeOwned, A: DeserializeOwned>(
         &self,
         codec: &impl Codec,
         method: u16,
