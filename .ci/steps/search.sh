@@ -22,12 +22,14 @@ step_fuzz() {
 # Runs the suites that draw from seeds in turn, each time with a new set, until one fails.
 step_seeds() {
     local suites=('--test transport '{sim,secure}:: '--test rpc simulated::' '--test clusters sim'
-        '--tests tests::')
+        '--tests tests::' '--test clusters accidents::')
     local suite start spent=0 round=0 number command
     while ((spent < SEARCH_SECONDS)); do
         suite=${suites[round++ % ${#suites[@]}]} number=$SRANDOM
         command="${AQUEDUCT_FULL:+AQUEDUCT_FULL=$AQUEDUCT_FULL }AQUEDUCT_SEED_SET=$number"
         command+=" PROPTEST_RNG_SEED=$number cargo test $suite${AQUEDUCT_FULL:+ -- --include-ignored}"
+        [[ $suite != *accidents* ]] ||
+            command="CLUSTER_SEEDS=$((8 * $(nproc))) CLUSTER_SEEDS_AT_ONCE=$((2 * $(nproc))) $command"
         cargo test --no-run $suite
         start=$SECONDS
         timeout 7200 env $command 2>&1 | sed 's/^SLOW /= &/' || fail "replay: $command"

@@ -196,7 +196,7 @@ fn nodes_of(seed: u64) -> u64 {
     3 + seed % 2 * 2
 }
 
-fn from_environment(name: &str) -> Option<u64> {
+pub(crate) fn from_environment(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
     Some(
         value

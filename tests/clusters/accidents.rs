@@ -1,0 +1,81 @@
+//! An operator's accidents, for the store, `RaftNode` and the chain.
+//!
+//! Three nodes run on loopback under a supervisor that restarts whatever exits, while long-lived and
+//! new clients read and write. Each round draws [steps](steps::Step) from the seed, and then an
+//! operator does what the messages and the manual say. A node may always refuse to serve, but:
+//!
+//! 1. No successful answer contradicts an acknowledged write, unless the operator has accepted its
+//!    loss. A restore accepts the loss of the writes after the backup. A recovery accepts the loss of
+//!    writes whose directories were all destroyed.
+//! 2. The advice leads to three working members, which have all other writes.
+//!
+//! # Accidents that are left out
+//!
+//! In these cases, all that a node can reach looks as it would without the accident:
+//!
+//! * Every first member of a Raft cluster is empty, which looks like its first start. So does an empty
+//!   replica with an empty control plane.
+//! * A majority of a Raft cluster returns to one moment, and the others are unreachable. That looks as
+//!   if it had been stopped since then. A node that has been down or cut off since that moment counts
+//!   towards this majority.
+//! * A chain's control plane returns to one moment along with the replicas that run.
+//!
+//! Nodes pass on their progress only once a second, so they may not notice a copy that is younger.
+//! The test therefore lets each copy [age](driver::COPY_AGE) in a healthy cluster.
+//!
+//! The seed decides the steps, but not their timing, so a failure may need several runs to repeat.
+
+mod chain;
+mod clients;
+mod driver;
+mod process;
+mod quorum;
+mod raft_node;
+mod site;
+mod steps;
+mod store;
+
+use std::sync::Mutex;
+use std::thread;
+
+use aqueduct_testkit::tier;
+
+use self::driver::Operator;
+use self::quorum::QuorumOperator;
+use crate::kv::sim::{from_environment, seeds};
+
+#[test]
+fn the_store_keeps_one_history() {
+    search::<QuorumOperator<aqueduct_kv::KvNode>>();
+}
+
+#[test]
+fn a_raft_node_keeps_one_history() {
+    search::<QuorumOperator<raft_node::Node>>();
+}
+
+#[test]
+fn the_chain_keeps_one_history() {
+    search::<chain::ChainOperator>();
+}
+
+fn search<O: Operator>() {
+    let _shared = crate::solo::share_machine();
+    let (seeds, failed) = (Mutex::new(seeds(tier(1, 6))), Mutex::new(Vec::new()));
+    let next = || seeds.lock().unwrap().next();
+    // A seed mostly waits, and takes about a tenth of a core.
+    let at_once = from_environment("CLUSTER_SEEDS_AT_ONCE").unwrap_or(2);
+    thread::scope(|scope| {
+        for _ in 0..at_once {
+            scope.spawn(|| {
+                while let Some(seed) = next() {
+                    if !driver::passes::<O>(seed) {
+                        failed.lock().unwrap().push(seed);
+                    }
+                }
+            });
+        }
+    });
+    let failed = failed.into_inner().unwrap();
+    assert!(failed.is_empty(), "set CLUSTER_SEED to one of {failed:?}");
+}

@@ -1,0 +1,165 @@
+//! Runs one seed: its rounds of accidents and repairs, and the checks after each.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use aqueduct_testkit::random::Random;
+use tokio::task::LocalSet;
+use tokio::time::{sleep, timeout};
+
+use super::clients::{Client, Clients};
+use super::process::{Journal, Node, POLL};
+use super::site::{Origin, Site};
+use super::steps::{self, IDS, Step};
+
+/// A leader collects each node's progress in one second, and passes it on in the next.
+pub(super) const COPY_AGE: Duration = Duration::from_secs(3);
+/// Only a cluster that stays broken takes this long.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
+const ROUNDS: usize = 2;
+
+/// Runs one of the three systems as its messages and its manual say.
+pub(super) trait Operator: Sized {
+    type Node: Node;
+    type Client: Client;
+    /// How many nodes must return to the same moment so that no other can notice.
+    const UNNOTICED_COPIES: usize;
+
+    fn new(site: &mut Site<Self::Node>, clients: Clients, random: Random) -> Self;
+    fn target(site: &Site<Self::Node>) -> <Self::Client as Client>::Target;
+    /// Returns whether it has succeeded.
+    async fn back_up(&mut self, site: &mut Site<Self::Node>) -> bool;
+    async fn restore(&mut self, site: &mut Site<Self::Node>);
+    async fn remove(&mut self, site: &mut Site<Self::Node>, id: u64);
+    async fn replace(&mut self, site: &mut Site<Self::Node>, id: u64);
+    /// Looks at the nodes, and takes the next step that they advise, if there is one.
+    async fn follow_advice(&mut self, site: &mut Site<Self::Node>);
+    /// Returns false while a procedure is unfinished.
+    fn is_done(&self) -> bool;
+}
+
+/// Runs a seed, and prints what has happened if it fails.
+pub(super) fn passes<O: Operator>(seed: u64) -> bool {
+    let journal = Journal::new();
+    let running = || crate::block_on_unguarded(LocalSet::new().run_until(run::<O>(seed, &journal)));
+    let result = catch_unwind(AssertUnwindSafe(running)).unwrap_or(Err("a panic".into()));
+    match &result {
+        Ok(()) => println!("seed {seed} passes"),
+        Err(why) => println!("CLUSTER_SEED={seed} fails with {why}\n{}\n", journal.text()),
+    }
+    result.is_ok()
+}
+
+async fn run<O: Operator>(seed: u64, journal: &Journal) -> Result<(), String> {
+    let (mut site, clients) = (Site::new(journal.clone()), Clients::new(journal.clone()));
+    let operator = O::new(&mut site, clients.clone(), Random::stream(seed, 3));
+    let _tasks = clients.spawn::<O::Client>(&O::target(&site), seed);
+    let mut random = Random::stream(seed, 0);
+    let mut run = Run {
+        operator,
+        site,
+        clients,
+    };
+    run.within_timeout(Run::repair).await?;
+    for round in 0..ROUNDS {
+        journal.note(format!(
+            "round {round} begins at write {}",
+            run.clients.mark()
+        ));
+        run.within_timeout(Run::prepare).await?;
+        for step in steps::draw(&mut random) {
+            if !run.is_undetectable(step, round) {
+                journal.note(format!("{step:?}"));
+                run.within_timeout(async |it| it.take(step, round).await)
+                    .await?;
+            }
+        }
+        journal.note("the operator heals the network, and starts all nodes");
+        run.within_timeout(Run::repair).await?;
+    }
+    Ok(())
+}
+
+struct Run<O: Operator> {
+    operator: O,
+    site: Site<O::Node>,
+    clients: Clients,
+}
+
+impl<O: Operator> Run<O> {
+    async fn within_timeout(&mut self, phase: impl AsyncFnOnce(&mut Self)) -> Result<(), String> {
+        let ended = timeout(REPAIR_TIMEOUT, phase(self)).await;
+        self.clients.check()?;
+        let nodes = IDS.map(|id| format!("node {id}: {:?}", self.site.status(id)));
+        ended.map_err(|_| format!("no working cluster:\n{}", nodes.join("\n")))
+    }
+
+    /// Makes a backup and a copy of each directory, and waits until all nodes know that those are old.
+    async fn prepare(&mut self) {
+        self.site.begin_round();
+        while !self.operator.back_up(&mut self.site).await {
+            sleep(POLL).await;
+        }
+        self.until_healthy().await;
+        sleep(COPY_AGE).await;
+        self.until_healthy().await;
+    }
+
+    async fn repair(&mut self) {
+        self.site.heal();
+        self.until_healthy().await;
+        let target = O::target(&self.site);
+        self.clients.read_all::<O::Client>(&target).await;
+    }
+
+    /// Follows the advice until all nodes are members, and have a new write.
+    async fn until_healthy(&mut self) {
+        let mark = self.clients.mark();
+        loop {
+            IDS.into_iter().for_each(|id| self.site.start(id));
+            sleep(POLL).await;
+            let nodes = IDS.map(|id| self.site.status(id));
+            if self.operator.is_done() && nodes.iter().all(|it| it.is_member && it.mark > mark) {
+                return;
+            }
+            self.operator.follow_advice(&mut self.site).await;
+        }
+    }
+
+    /// See the documentation of the parent module.
+    fn is_undetectable(&self, step: Step, round: usize) -> bool {
+        let others = |id| IDS.into_iter().filter(move |it| *it != id);
+        let is_empty = |id| self.site.origin(id) == Origin::Empty;
+        match step {
+            Step::Wipe(id, _) | Step::Replace(id) => others(id).all(is_empty),
+            Step::PutBack(id, age, _) => {
+                let moment = round.saturating_sub(age);
+                let is_same = |it: &u64| matches!(self.site.origin(*it), Origin::Copy { round, .. } if round == moment);
+                others(id).filter(is_same).count() + 1 >= O::UNNOTICED_COPIES
+            }
+            // An empty directory has no owner, so this would be a `Wipe`.
+            Step::Swap(a, b) => is_empty(a) || is_empty(b),
+            _ => false,
+        }
+    }
+
+    async fn take(&mut self, step: Step, round: usize) {
+        let site = &mut self.site;
+        match step {
+            Step::Kill(id) => site.kill(id).await,
+            Step::ShutDown(id) => site.stop(id, true).await,
+            Step::Start(id) => site.start(id),
+            Step::Isolate(id) => site.isolate(id),
+            Step::Heal => site.heal(),
+            Step::Wait(time) => sleep(time).await,
+            Step::Wipe(id, original) => site.wipe(id, original).await,
+            Step::PutBack(id, age, original) => {
+                site.put_back(id, round.saturating_sub(age), original).await;
+            }
+            Step::Swap(a, b) => site.swap(a, b).await,
+            Step::Remove(id) => self.operator.remove(site, id).await,
+            Step::Replace(id) => self.operator.replace(site, id).await,
+            Step::Restore => self.operator.restore(site).await,
+        }
+    }
+}

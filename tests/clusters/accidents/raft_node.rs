@@ -1,0 +1,176 @@
+//! A `RaftNode` that holds a map. A client calls the application of each node in turn.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use aqueduct_raft::internal::Members;
+use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError, StateMachine};
+use serde::{Deserialize, Serialize};
+
+use super::clients::{CALL_TIMEOUT, Client, Failed, MARK};
+use super::process::{self, Advice, Exit, Published, Settings, Status};
+use super::quorum::{self, NotRecovered, Quorum};
+use super::site::Site;
+use super::steps::IDS;
+
+pub(super) type Node = RaftNode<Map>;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Map(BTreeMap<String, u64>);
+
+impl StateMachine for Map {
+    const NAME: &str = "map";
+    type Command = (String, u64);
+    type Response = ();
+    type Query = String;
+    type Answer = Option<u64>;
+
+    fn apply(&mut self, _: u64, (key, value): (String, u64)) {
+        self.0.insert(key, value);
+    }
+
+    fn query(&self, key: &String) -> Option<u64> {
+        self.0.get(key).copied()
+    }
+}
+
+/// Returns what the documentation of the error advises.
+fn exit(error: NodeError) -> Exit {
+    let advice = match &error {
+        NodeError::Refused(refusal) => Some(quorum::advice(refusal.cause)),
+        NodeError::Directory { why, .. } if !why.contains("open already") => Some(Advice::Replace),
+        _ => None,
+    };
+    let message = error.to_string();
+    Exit { message, advice }
+}
+
+fn config(settings: &Settings) -> NodeConfig {
+    let mut config = NodeConfig::new(settings.id, settings.members.clone(), &settings.directory);
+    (config.profile, config.snapshot_after) = (quorum::profile(), 100);
+    (config.listen, config.timeout) = (Some(settings.listen.to_string()), CALL_TIMEOUT);
+    config
+}
+
+impl process::Node for Node {
+    type Handle = Node;
+
+    async fn start(settings: &Settings) -> Result<Self, Exit> {
+        Node::start(config(settings)).await.map_err(exit)
+    }
+
+    fn handle(&self) -> Node {
+        self.clone()
+    }
+
+    async fn status(&self, id: u64) -> Status {
+        let (mark, Ok(status)) = (self.read_local(&MARK.into()).await, self.status()) else {
+            return Status::default();
+        };
+        let leads = status.leader.is_some_and(|it| it.id == id);
+        Status {
+            mark: mark.ok().flatten().unwrap_or(0),
+            is_member: status.voters.contains(&id),
+            leads: leads.then(|| Vec::from_iter(status.voters)),
+            advice: None,
+        }
+    }
+
+    async fn stopped(&self) -> Exit {
+        exit(self.stopped().await)
+    }
+
+    async fn shut_down(self) {
+        let ended = self.shutdown().await;
+        assert!(
+            matches!(ended, Ok(()) | Err(NodeError::Refused(_))),
+            "{ended:?}"
+        );
+    }
+}
+
+impl Quorum for Node {
+    type Client = Caller;
+
+    fn target(site: &Site<Self>) -> Vec<Published<Node>> {
+        IDS.map(|id| site.published(id).clone()).into()
+    }
+
+    async fn change(site: &Site<Self>, change: Members) -> Result<(), String> {
+        let node = leader(site).ok_or("there is no leader")?;
+        let changed = match change {
+            Members::AddLearner { id, addr } => node.add_learner(id, &addr).await,
+            Members::Change { voters } => node.change_membership(voters).await,
+            Members::RemoveLearner { id } => node.remove_learner(id).await,
+            other => unreachable!("{other:?}"),
+        };
+        changed.map_err(|error| error.to_string())
+    }
+
+    async fn back_up(site: &Site<Self>, file: &Path) -> bool {
+        match leader(site) {
+            Some(node) => node.backup(file).await.is_ok(),
+            None => false,
+        }
+    }
+
+    async fn restore(settings: &Settings, file: &Path) {
+        Node::restore(file, &config(settings)).await.unwrap();
+    }
+
+    async fn recover(settings: &Settings, lost: &[u64]) -> Result<Vec<u64>, NotRecovered> {
+        let recovered = Node::recover(&config(settings), lost).await?;
+        Ok(recovered.members.into_keys().collect())
+    }
+}
+
+fn leader(site: &Site<Node>) -> Option<Node> {
+    let id = IDS
+        .into_iter()
+        .find(|id| site.status(*id).leads.is_some())?;
+    site.published(id).borrow().clone()
+}
+
+pub(super) struct Caller {
+    nodes: Vec<Published<Node>>,
+    /// It stays with a node until a call fails.
+    at: Cell<usize>,
+}
+
+impl Caller {
+    /// The call ends with the node's process, so that its handle does not keep the node running.
+    async fn call<T>(
+        &self,
+        call: impl AsyncFnOnce(Node) -> Result<T, RequestError>,
+    ) -> Result<T, Failed> {
+        let mut published = self.nodes[self.at.get() % self.nodes.len()].subscribe();
+        let node = published.borrow_and_update().clone();
+        let result = tokio::select! {
+            result = async { call(node?).await.ok() } => result,
+            _ = published.changed() => None,
+        };
+        self.at.set(self.at.get() + usize::from(result.is_none()));
+        result.ok_or(Failed::Retry)
+    }
+}
+
+impl Client for Caller {
+    type Target = Vec<Published<Node>>;
+
+    async fn connect(nodes: &Self::Target) -> Option<Self> {
+        thread_local!(static CONNECTIONS: Cell<usize> = const { Cell::new(0) });
+        let at = Cell::new(CONNECTIONS.replace(CONNECTIONS.get() + 1));
+        let nodes = nodes.clone();
+        Some(Caller { nodes, at })
+    }
+
+    async fn put(&self, key: &str, value: u64) -> Result<(), Failed> {
+        let command = (key.to_owned(), value);
+        self.call(async |node| node.submit(&command).await).await
+    }
+
+    async fn get(&self, key: &str) -> Result<Option<u64>, Failed> {
+        self.call(async |node| node.read(&key.into()).await).await
+    }
+}
