@@ -2,13 +2,14 @@
 
 mod follower;
 
+use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use aqueduct_raft::internal::{ClientSession, Schema};
-use aqueduct_rpc::internal::{CallWindow, TaskClock, size_class};
+use aqueduct_raft::internal::ClientSession;
+use aqueduct_rpc::internal::{CallWindow, TaskClock, connection_class, size_class};
 use aqueduct_rpc::msg::{Codec, Postcard, RpcError, code};
 use bytes::Bytes;
 use serde::Serialize;
@@ -20,9 +21,10 @@ use tokio::time::{sleep, timeout};
 use self::follower::{Follower, Plane};
 use crate::error::ChainError;
 use crate::history::History;
+use crate::interface::{Comparisons, Interface};
 use crate::machine::{MESSAGE_BYTES_MAX, Outcome, StateMachine, Write};
 use crate::membership::{Chain, Member};
-use crate::peers::Peers;
+use crate::peers::{Peers, call_until_stalled};
 use crate::replica::Rejection;
 use crate::wire::{ChainName, NodeStatus, READ, STATUS, WRITE};
 
@@ -83,7 +85,9 @@ pub enum ReadFrom {
 /// address leads to it. Its calls then fail with [`ChainError::Unavailable`], which says so.
 ///
 /// A command, query or answer that postcard cannot read fails with [`ChainError::Invalid`], and
-/// such a response with [`ChainError::Unknown`].
+/// such a response with [`ChainError::Unknown`]. A client never calls a replica whose types differ so
+/// that either side would misread the other. A read then goes to another member. If there is none, or
+/// the call is a write, it fails with [`ChainError::Incompatible`].
 ///
 /// # Overload
 ///
@@ -104,6 +108,7 @@ struct Shared {
     /// Whether the control plane has another chain of this name.
     is_replaced: Arc<AtomicBool>,
     peers: Arc<Peers>,
+    types: Comparisons,
     timeout: Duration,
     clock: TaskClock,
     session: ClientSession,
@@ -121,6 +126,14 @@ struct Shared {
 struct Attempts {
     maybe_applied: bool,
     why: Option<String>,
+}
+
+/// What one attempt has found.
+enum Reply<A> {
+    Answer(A),
+    Rejected(Rejection),
+    /// The request was not sent, because of this difference.
+    OtherTypes(String),
 }
 
 impl<S> Clone for ChainClient<S> {
@@ -142,8 +155,8 @@ impl<S: StateMachine> ChainClient<S> {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn connect(control: Vec<String>, config: ClientConfig) -> Result<Self, ChainError> {
-        let schema = Schema::of::<(), S::Command, S::Response>();
-        let shared = Shared::connect(control, config, S::NAME, schema).await?;
+        let interface = Interface::of::<S>().map_err(ChainError::Invalid)?;
+        let shared = Shared::connect(control, config, S::NAME, interface).await?;
         Ok(ChainClient {
             shared: Arc::new(shared),
             machine: PhantomData,
@@ -166,7 +179,7 @@ impl<S: StateMachine> ChainClient<S> {
     /// Reads the state. The answer reflects every write that completed before the call.
     ///
     /// # Errors
-    /// [`ChainError::Unavailable`] or [`ChainError::Invalid`].
+    /// [`ChainError::Unavailable`], [`ChainError::Invalid`] or [`ChainError::Incompatible`].
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -225,7 +238,7 @@ impl Shared {
         control: Vec<String>,
         config: ClientConfig,
         machine: &'static str,
-        schema: Schema,
+        interface: Interface,
     ) -> Result<Self, ChainError> {
         let name = ChainName::new(config.cluster, &config.chain).map_err(ChainError::Invalid)?;
         let mut kv = aqueduct_kv::ClientConfig::new(config.cluster);
@@ -239,7 +252,7 @@ impl Shared {
         let view = control.read().await.map_err(ChainError::Control)?;
         let chain = view.chain(machine).map_err(ChainError::Incompatible)?;
         let chain = chain.ok_or(ChainError::UnknownChain(config.chain))?;
-        let checked = view.check_types(&chain, |it| schema.check_commands(it));
+        let checked = view.check_types(&chain, |it| interface.check_commands(it));
         checked.map_err(ChainError::Incompatible)?;
         let peers = Arc::new(Peers::new(name, config.transport, Vec::new()));
         peers.retain(&chain);
@@ -257,6 +270,7 @@ impl Shared {
             chain,
             is_replaced,
             peers,
+            types: Comparisons::new(interface),
             timeout: config.timeout,
             clock: TaskClock::start(),
             session: ClientSession::default(),
@@ -288,7 +302,7 @@ impl Shared {
                 if let Outcome::Applied(response) = self.write(&write, &mut attempts).await? {
                     return Ok(response);
                 }
-                self.session.on_expired(ticket).await;
+                self.session.on_expired(ticket);
                 if attempts.maybe_applied {
                     return Err(ChainError::Unknown("the session has expired".into()));
                 }
@@ -297,7 +311,9 @@ impl Shared {
         let result = timeout(self.timeout, executing).await;
         slot.finish();
         match result {
-            Ok(Err(ChainError::Invalid(why))) if attempts.maybe_applied => {
+            Ok(Err(ChainError::Invalid(why) | ChainError::Incompatible(why)))
+                if attempts.maybe_applied =>
+            {
                 Err(ChainError::Unknown(why))
             }
             Ok(result) => result,
@@ -340,6 +356,7 @@ impl Shared {
         let (mut chains, mut pause) = (self.chain.clone(), PAUSE_MIN);
         // Another member can serve a read, but only the head can serve a write.
         let stall = (method == READ).then(|| read_stall(*self.read_latency(), self.timeout));
+        let mut incompatible = BTreeSet::new();
         for attempt in 0.. {
             if self.is_replaced.load(Ordering::Relaxed) {
                 attempts.why = Some("the control plane now has another chain of this name".into());
@@ -354,19 +371,30 @@ impl Shared {
             let has_left = |chain: &Arc<Chain>| !chain.role(member.lease).is_member();
             let result = tokio::select! {
                 biased;
-                result = self.peers.call_until_stalled(member, method, body.clone(), stall) => result,
+                result = self.attempt(member, method, body.clone(), stall) => result,
                 _ = chains.wait_for(has_left) => Err(RpcError::Unknown("it was removed".into())),
             };
             attempts.maybe_applied = before || result.as_ref().is_err_and(RpcError::maybe_executed);
             let why = match result {
-                Ok(Ok(answer)) => {
+                Ok(Reply::Answer(answer)) => {
                     if method == READ {
                         *self.read_latency() = self.clock.now() - began;
                     }
                     return Ok(answer);
                 }
-                Ok(Err(Rejection::Invalid(why))) => return Err(ChainError::Invalid(why)),
-                Ok(Err(rejection)) => rejection.to_string(),
+                Ok(Reply::OtherTypes(why)) => {
+                    incompatible.insert(member.lease);
+                    let mut choices = (0..chain.members.len()).map(|it| choose(&chain, it));
+                    if choices.all(|at| incompatible.contains(&chain.members[at].lease)) {
+                        let why = format!("replica {}: {why}", member.id);
+                        return Err(ChainError::Incompatible(why));
+                    }
+                    why
+                }
+                Ok(Reply::Rejected(Rejection::Invalid(why))) => {
+                    return Err(ChainError::Invalid(why));
+                }
+                Ok(Reply::Rejected(rejection)) => rejection.to_string(),
                 Err(RpcError::Remote(it))
                     if matches!(it.code, code::TOO_LARGE | code::MALFORMED) =>
                 {
@@ -383,6 +411,32 @@ impl Shared {
             pause = (pause * 2).min(PAUSE_MAX);
         }
         Err(ChainError::Unavailable(attempts.why()))
+    }
+
+    /// Calls a member once, and fails if a step makes no progress for `stall`.
+    async fn attempt<A: DeserializeOwned>(
+        &self,
+        member: &Member,
+        method: u16,
+        body: Bytes,
+        stall: Option<Duration>,
+    ) -> Result<Reply<A>, RpcError> {
+        let connecting = async {
+            let replica = self
+                .peers
+                .connect(member, connection_class(body.len()))
+                .await?;
+            let checked = self.types.check(&replica, method).await?;
+            Ok::<_, RpcError>(checked.map(|()| replica))
+        };
+        let connected = timeout(stall.unwrap_or(Duration::MAX), connecting).await;
+        match connected.map_err(|_| RpcError::NotSent("connecting timed out".into()))?? {
+            Ok(replica) => {
+                let result = call_until_stalled(&replica, method, body, stall).await?;
+                Ok(result.map_or_else(Reply::Rejected, Reply::Answer))
+            }
+            Err(why) => Ok(Reply::OtherTypes(why)),
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use aqueduct_kv::KvError;
 
 use crate::history::Conflict;
+use crate::loss::Loss;
 
 /// The reason why a client's call failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -73,6 +74,26 @@ pub enum NodeError {
     /// A task of the node panicked, for example in the state machine.
     #[error("the node has panicked: {0}")]
     Panicked(String),
+    /// The writes have given another state than they did before, or than they gave the head. The
+    /// directory is left as it is. See [changing `apply`](crate::StateMachine#changing-apply).
+    #[error(
+        "the state after write {index} differs from that of {}, so `apply` or a type has changed, or \
+         `apply` is not deterministic. Run the program that applied the writes first. A chain has no \
+         `Upgrade`, so give the new rule a new command. If no program gives that state again, stop \
+         all replicas, start one with `accept_loss` set to the value that it then reports (here \
+         {loss}), and give the others new directories",
+        if *.is_with_head { "the head" } else { "this replica's earlier run" }
+    )]
+    #[non_exhaustive]
+    OtherState {
+        /// The write after which the states differ. The cause may be an earlier one.
+        index: u64,
+        /// Whether the other state is the head's.
+        is_with_head: bool,
+        /// The value for [`NodeConfig::accept_loss`](crate::NodeConfig::accept_loss) with which the
+        /// replica starts from the state that its program builds.
+        loss: Loss,
+    },
 }
 
 impl From<io::Error> for NodeError {

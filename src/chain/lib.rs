@@ -13,6 +13,7 @@ mod client;
 mod control;
 mod error;
 mod history;
+mod interface;
 #[doc(hidden)]
 pub mod internal;
 mod loss;

@@ -1,5 +1,6 @@
 //! The tokio driver of a replica: its tasks, and how they start and stop.
 
+mod audit;
 mod clock;
 mod config;
 mod disk;
@@ -24,6 +25,7 @@ use tokio::task::{JoinHandle, JoinSet};
 pub use self::config::NodeConfig;
 use self::shared::Shared;
 use crate::error::NodeError;
+use crate::interface::Interface;
 use crate::loss::Loss;
 use crate::machine::StateMachine;
 use crate::peers::Peers;
@@ -68,8 +70,9 @@ use crate::wire::NodeStatus;
 ///
 /// The state is held in memory. A replica does not start on data that it would misread, as
 /// [`StateMachine`] describes. If its types differ in that way from a member's, it stops with
-/// [`NodeError::Incompatible`] before it joins, and a client with such commands or responses cannot
-/// connect.
+/// [`NodeError::Incompatible`] before it joins. A client's calls fail if a replica would misread
+/// them. A replica stops with [`NodeError::OtherState`] if its `apply` gives another state than it
+/// did before, or than the head's.
 ///
 /// A snapshot of your own type is read back before it replaces the log, which takes memory for a
 /// second copy of the state. If it is unreadable, the replica stops and keeps its log. `Store`
@@ -117,7 +120,7 @@ impl<S: StateMachine> ChainNode<S> {
     ///
     /// # Errors
     /// If a setting is invalid, or the directory is damaged, belongs to another replica or would be
-    /// misread with these types.
+    /// misread by this program.
     ///
     /// # Cancel safety
     /// Cancelling leaves nothing running.
@@ -126,20 +129,24 @@ impl<S: StateMachine> ChainNode<S> {
         let identity = name.identity(config.id);
         let schema = Schema::of::<S, S::Command, S::Response>();
         let encoded = schema.encode().map_err(NodeError::Config)?;
+        let interface = Interface::of::<S>().map_err(NodeError::Config)?;
         let opening = Storage::open::<S>(&config.directory, identity, &schema);
         let (mut storage, contents) = opening.await?;
         let retained = disk::retained_bytes(&config, &storage);
         let (state, committed) = (contents.state, contents.committed);
+        let auditor = audit::open::<S>(&storage, &schema)?;
         let restoring = move || {
             Ok(Replica::restore(
                 state,
                 contents.writes,
                 committed,
                 retained,
+                auditor,
             ))
         };
         let replica = blocking(restoring).await?;
-        let replica = replica.map_err(|error| storage.damaged_log(error))?;
+        let mut replica = replica.map_err(|error| storage.damaged_log(error))?;
+        audit::check_replay(&mut replica, &mut storage, (config.id, config.accept_loss)).await?;
         storage.save_schema().await?;
         let listener = endpoint.listen()?;
         let (jobs, job_queue) = mpsc::channel(1);
@@ -155,7 +162,8 @@ impl<S: StateMachine> ChainNode<S> {
         let (fail, failure) = watch::channel(None);
 
         let mut network = JoinSet::new();
-        network.spawn(service::serve(shared.clone(), listener, links));
+        network.spawn(service::serve(shared.clone(), listener, links, interface));
+        network.spawn(audit::run(shared.clone()));
         network.spawn(upstream::run(shared.clone(), link_queue));
         network.spawn(downstream::run(shared.clone()));
         network.spawn(lease::run(shared.clone(), address, (schema, encoded)));

@@ -93,26 +93,8 @@ impl Peers {
         method: u16,
         body: Bytes,
     ) -> Result<Result<A, Rejection>, RpcError> {
-        self.call_until_stalled(to, method, body, None).await
-    }
-
-    /// Calls a method, and fails if connecting or the response makes no progress for `stall`.
-    pub(crate) async fn call_until_stalled<A: DeserializeOwned>(
-        &self,
-        to: &Member,
-        method: u16,
-        body: Bytes,
-        stall: Option<Duration>,
-    ) -> Result<Result<A, Rejection>, RpcError> {
-        let connecting = self.connect(to, connection_class(body.len()));
-        let connected = tokio::time::timeout(stall.unwrap_or(Duration::MAX), connecting).await;
-        let client = connected.map_err(|_| RpcError::NotSent("connecting timed out".into()))??;
-        let options = CallOptions {
-            timeout: stall,
-            ..CallOptions::default()
-        };
-        let response = Postcard.decode(&client.call_extended(method, body, &options, stall).await?);
-        response.map_err(|error| RpcError::Protocol(error.to_string()))
+        let client = self.connect(to, connection_class(body.len())).await?;
+        call_until_stalled(&client, method, body, None).await
     }
 
     /// Returns whether a replica responds on a new connection, without a timeout.
@@ -151,4 +133,19 @@ impl Peers {
         let config = PoolConfig::fail_fast(client, 1);
         Pool::to(member.address.clone(), stream, hello, config)
     }
+}
+
+/// Calls a method, and fails if the response makes no progress for `stall`.
+pub(crate) async fn call_until_stalled<A: DeserializeOwned>(
+    replica: &RpcClient,
+    method: u16,
+    body: Bytes,
+    stall: Option<Duration>,
+) -> Result<Result<A, Rejection>, RpcError> {
+    let options = CallOptions {
+        timeout: stall,
+        ..CallOptions::default()
+    };
+    let response = Postcard.decode(&replica.call_extended(method, body, &options, stall).await?);
+    response.map_err(|error| RpcError::Protocol(error.to_string()))
 }

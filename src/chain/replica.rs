@@ -10,6 +10,7 @@
 //! forwards its `stable` index. The tail commits what is stable, and acknowledgements carry that
 //! index back. Each member's log is a prefix of its predecessor's.
 
+mod audited;
 mod join;
 mod log;
 mod recorded;
@@ -20,6 +21,7 @@ use aqueduct_proto::time::Time;
 use aqueduct_rpc::msg::CodecError;
 use serde::{Deserialize, Serialize};
 
+pub use self::audited::Auditor;
 pub use self::join::{Mark, Plan};
 use self::log::Log;
 use self::recorded::Recorded;
@@ -135,6 +137,7 @@ pub struct Replica<S: StateMachine> {
     sent_stable: u64,
     sent_ack: Option<u64>,
     recorded: Recorded,
+    auditor: Auditor,
     outcomes: VecDeque<(u64, Outcome)>,
 }
 
@@ -163,6 +166,7 @@ impl<S: StateMachine> Replica<S> {
             sent_stable: 0,
             sent_ack: None,
             recorded: Recorded::default(),
+            auditor: Auditor::default(),
             outcomes: VecDeque::new(),
         };
         writes.into_iter().try_for_each(|it| replica.push(it))?;
@@ -438,6 +442,7 @@ impl<S: StateMachine> Replica<S> {
     pub fn install(&mut self, epoch: u64, state: State<S>) {
         let index = state.index();
         (self.state, self.log) = (state, Log::after(index));
+        self.auditor.restart(index);
         (self.persisting, self.durable, self.upstream) = (index, index, index);
         self.is_synced = epoch == self.epoch && self.role == Role::Joining;
         (self.caught_up_at, self.promised, self.recorded.own) = (index, 0, index);
@@ -482,7 +487,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn check_serving(&self, now: Time, has_role: bool) -> Result<(), Rejection> {
-        if !has_role {
+        if !has_role || self.mismatch().is_some() {
             Err(Rejection::Role(self.role))
         } else if !self.has_lease(now) {
             Err(Rejection::NoLease)
@@ -570,6 +575,7 @@ impl<S: StateMachine> Replica<S> {
             let next = self.log.take_after(self.state.index());
             let (write, command) = next.expect("a stable write is in the log");
             let outcome = self.state.apply(write, command);
+            self.auditor.on_applied(&self.state);
             if self.role.is_head() {
                 self.outcomes.push_back((self.state.index(), outcome));
             }

@@ -2,7 +2,6 @@
 //!
 //! Snapshots are written and read as streams, so that none is held in memory in its encoded form.
 
-use std::any::TypeId;
 use std::io::{self, BufReader, BufWriter, Cursor, Read, Seek, Write};
 
 use aqueduct_rpc::internal::Fingerprint;
@@ -13,7 +12,7 @@ use serde::de::DeserializeOwned;
 use crate::error::FormatError;
 use crate::history::History;
 use crate::machine::{State, StateMachine};
-use crate::store::Store;
+use crate::store::is_store;
 
 const MAGIC: [u8; 4] = *b"AQCS";
 const WITHOUT_HISTORY: u8 = 1;
@@ -74,11 +73,10 @@ impl<S: StateMachine> Snapshot<S> {
     }
 }
 
-/// Returns what a snapshot of this state must decode to. [`Store`] is known to be readable, and is
+/// Returns what a snapshot of this state must decode to. `Store` is known to be readable, and is
 /// exempt because reading it back would double its memory.
 pub(crate) fn fingerprint<S: StateMachine>(state: &State<S>) -> io::Result<Option<Fingerprint>> {
-    let is_checked = TypeId::of::<S>() != TypeId::of::<Store>();
-    let fingerprint = is_checked.then(|| Fingerprint::of(state));
+    let fingerprint = (!is_store::<S>()).then(|| Fingerprint::of(state));
     fingerprint.transpose().map_err(unreadable)
 }
 

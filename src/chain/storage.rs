@@ -13,8 +13,8 @@ use std::io::{self, Cursor, Write as _};
 use std::path::{Path, PathBuf};
 
 use aqueduct_raft::internal::{
-    DiskFailure, InUse, Schema, Sessions, create_directory, make_private, retry_while_busy,
-    trust_entries,
+    DiskFailure, InUse, Schema, Sessions, Unsaved, create_directory, make_private,
+    retry_while_busy, trust_entries,
 };
 use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
 use aqueduct_rpc::msg::{Codec, Postcard};
@@ -198,6 +198,18 @@ impl Storage {
     pub(crate) async fn save_schema(&mut self) -> Result<(), NodeError> {
         let schema = self.schema.clone();
         Ok(self.log()?.save_schema(schema).await?)
+    }
+
+    /// Returns the encoded checksums of the state that the log had when it was opened.
+    pub(crate) fn checksums(&self) -> Option<Bytes> {
+        self.log.as_ref()?.checksums()
+    }
+
+    pub(crate) async fn save_checksums(&mut self, new: Option<Unsaved>) -> Result<(), NodeError> {
+        if let Some(checksums) = new {
+            self.log()?.save_checksums(checksums).await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn stamp(&self) -> Stamp {

@@ -1,5 +1,6 @@
 //! A key-value map as a chain's state machine.
 
+use std::any::TypeId;
 use std::collections::BTreeMap;
 
 use aqueduct_kv::{Expect, Versioned};
@@ -108,6 +109,12 @@ impl From<BTreeMap<Bytes, Versioned>> for Store {
         let bytes = records.iter().map(|(key, it)| cost(key, &it.value)).sum();
         Store { records, bytes }
     }
+}
+
+/// Returns whether `S` is this crate's own state machine, which needs none of the checks that guard
+/// against an application's mistakes.
+pub(crate) fn is_store<S: StateMachine>() -> bool {
+    TypeId::of::<S>() == TypeId::of::<Store>()
 }
 
 fn cost(key: &[u8], value: &[u8]) -> usize {

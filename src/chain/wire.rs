@@ -20,12 +20,14 @@ pub(crate) const READ: u16 = 2;
 pub(crate) const VERSION: u16 = 3;
 /// Takes `()` and returns a [`NodeStatus`].
 pub(crate) const STATUS: u16 = 4;
-/// Reserved. A replica that calls it is too old for [`LINK`].
-pub(crate) const RESERVED: u16 = 5;
 /// Takes [`Frame::Open`], an `Offer` and further frames. Returns a stream of [`Upward`] messages.
 pub(crate) const LINK: u16 = 6;
 /// Takes a `Member` and returns whether the replica can call that member.
 pub(crate) const REACH: u16 = 7;
+/// Takes `()` and returns the replica's `Interface`.
+pub(crate) const INTERFACE: u16 = 8;
+/// Takes an epoch and returns the checksums of the replica's state.
+pub(crate) const CHECKSUMS: u16 = 9;
 
 /// The version of these messages. It lies outside the range of versions that Raft uses.
 const WIRE_VERSION: u16 = 0x4301;

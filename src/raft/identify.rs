@@ -13,6 +13,7 @@ use bytes::Bytes;
 use crate::admission::{Activity, Decision, IdentityRecord};
 use crate::gate::{Gate, IDENTIFY_FEATURE};
 use crate::history::EncodedId;
+use crate::refusal::RefusalCause;
 use crate::wire::{Fault, FaultKind, Header, IDENTIFY, decode_response};
 
 /// The format version of an IDENTIFY request. It precedes the sender's `IdentityRecord`.
@@ -100,9 +101,9 @@ impl Identifier {
         &self,
         client: &RpcClient,
         timeout: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), ConnectError> {
         if let Some(refusal) = &*self.gate.refusal.borrow() {
-            return Err(refusal.to_string());
+            return Err(refusal.to_string().into());
         }
         let hello = client.peer();
         if hello.features & IDENTIFY_FEATURE == 0 {
@@ -120,14 +121,14 @@ impl Identifier {
         let response = response.map_err(|error| error.to_string())?;
         let response = decode_response::<Option<IdentityRecord>>(response)
             .map_err(|error| error.to_string())?;
-        let Some(theirs) = response.map_err(|fault| fault.text)? else {
+        let Some(theirs) = response.map_err(ConnectError::of_fault)? else {
             self.gate.exempt(&hello);
             return Ok(());
         };
         match self.gate.check_peer(&hello, &theirs, activity).await?.1 {
             Decision::Admit => Ok(()),
-            Decision::Stop(cause) => Err(format!("this node is refused: {cause}")),
-            Decision::Reject(cause) => Err(format!("{REFUSED}{cause}")),
+            Decision::Stop(cause) => Err(format!("this node is refused: {cause}").into()),
+            Decision::Reject(cause) => Err(ConnectError::Refused(refused(cause))),
         }
     }
 
@@ -142,8 +143,7 @@ impl Identifier {
             return Err(Fault::new(FaultKind::WireVersion, text));
         }
         if let Some(refusal) = &*self.gate.refusal.borrow() {
-            let text = format!("{REFUSED}{}", refusal.cause);
-            return Err(Fault::new(FaultKind::Fatal, text));
+            return Err(Fault::new(FaultKind::Refused, refused(refusal.cause)));
         }
         let decoded = Postcard.decode::<(u8, IdentityRecord)>(body);
         let (_, theirs) = decoded.map_err(|error| Fault::new(FaultKind::Malformed, error))?;
@@ -161,8 +161,38 @@ impl Identifier {
     }
 }
 
-/// The prefix of the error message when a peer is refused because of its data.
-pub(crate) const REFUSED: &str = "refused because ";
+fn refused(cause: RefusalCause) -> String {
+    format!("refused because {cause}")
+}
+
+/// Why there is no connection to a peer.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum ConnectError {
+    /// The handshake did not complete.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The peer's data contradicts what the cluster has recorded.
+    #[error("{0}")]
+    Refused(String),
+    /// The peer has answered, but a later check has failed.
+    #[error("{0}")]
+    Unusable(String),
+}
+
+impl ConnectError {
+    fn of_fault(fault: Fault) -> Self {
+        match fault.kind {
+            FaultKind::Refused => ConnectError::Refused(fault.text),
+            _ => ConnectError::Unusable(fault.text),
+        }
+    }
+}
+
+impl From<String> for ConnectError {
+    fn from(why: String) -> Self {
+        ConnectError::Unusable(why)
+    }
+}
 
 impl std::fmt::Debug for Identifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -5,6 +5,7 @@ use openraft::RaftTypeConfig;
 use crate::RedbLog;
 #[cfg(fuzzing)]
 pub use crate::admission::check_admission;
+pub use crate::audit::{Audit, Checksum, Digest, Mismatch, Unsaved};
 pub use crate::backup::{
     BACKUP_VERSION, Draft, HeaderError, Magic, backup_header, read_backup_header,
 };

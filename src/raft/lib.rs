@@ -83,6 +83,7 @@
 )]
 
 mod admission;
+mod audit;
 mod backup;
 mod durable;
 mod elections;

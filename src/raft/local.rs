@@ -18,7 +18,7 @@ use openraft::impls::OneshotResponder;
 use openraft::storage::RaftStateMachine;
 use openraft::{BasicNode, LogId, Membership, Raft, RaftTypeConfig, ServerState, TokioRuntime};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
-use tokio::sync::{RwLock, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::members::{ADDR_BYTES_MAX, MEMBERS_MAX};
 pub use self::members::{MemberState, Members};
@@ -83,8 +83,9 @@ pub struct LocalNode<C: BasicTypes> {
     pub is_partitioned: watch::Receiver<bool>,
     /// The entry of the latest committed membership that, according to a member, lacks this node.
     removal: watch::Receiver<Option<LogId<u64>>>,
-    /// Locked exclusively during a transfer of the leadership, so that the successor can catch up.
-    proposals: Arc<RwLock<()>>,
+    /// The number of transfers of the leadership in progress. Proposals wait meanwhile, so that the
+    /// successor can catch up.
+    transfers: watch::Sender<usize>,
     /// A single permit that serializes membership changes.
     changes: Arc<Semaphore>,
     /// The failures of the log and of the state's files.

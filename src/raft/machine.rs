@@ -54,19 +54,37 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
 /// | Appending a variant, or widening an integer of 16 bits or more | Accepted |
 /// | Renaming a type, field or variant; wrapping a value in a newtype | Accepted |
 /// | Inserting or reordering variants, or removing any but the last | Refused |
+/// | Appending a variant and renaming the one before it, without `#[serde(alias)]` | Refused |
 /// | Adding, removing or reordering fields; changing a sign or any other type | Refused |
+/// | Turning a sequence into a set | Refused |
 ///
-/// Upgrade all nodes before you use a new variant or a larger integer, because a node stops at a
-/// command that it cannot decode. For a refused change, add a version with an [`Upgrade`].
+/// A `RaftNode` fails a command with `NotUpgraded` while a member lacks its variant or has too narrow
+/// an integer. For a refused change, add a version with an [`Upgrade`].
 ///
-/// The check cannot see a new meaning of the same shape. A new name in place of an old one counts
-/// as a rename, so do not rename and reorder at once. To give an old name to a new variant, rename
+/// A new name in place of an old one counts as a rename. To give an old name to a new variant, rename
 /// the old one in one release, and append the new one in the next. Data without a record of its
 /// types opens unchecked, and gains one.
 ///
 /// To find the shapes, a node calls your `Deserialize` implementations when it starts, at times
-/// with made-up values. It warns if a tuple's field rejects them all, because the later fields then
-/// go unchecked. The description of the types may take up to 1 MiB.
+/// with made-up values. It catches their panics, but a panic hook still sees them. The description
+/// of the types may take up to 1 MiB.
+///
+/// # Changing `apply`
+///
+/// A restart applies the latest commands again, so a changed `apply` would rewrite history. Give a
+/// new rule a new command or an [`Upgrade`] instead.
+///
+/// To notice a mistake, each node takes a checksum of its state about once a second, when it becomes
+/// idle, and when it shuts down. It stops with `NodeError::OtherState` if its replay gives another
+/// state than before, or if its state differs from the leader's. That also reveals an `apply` that is
+/// not deterministic, and a changed type that the shapes do not show. The program that applied the log
+/// first can then start again. If no program gives that state again, the error names the way to go on.
+///
+/// Checksums take at most 1% of a node's time, so those of a large state are rarer. Until the next
+/// one, a node may serve a state that differs, and the replay after a crash is checked only up to the
+/// last one. A checksum visits about 8 million values, and of a longer collection only its length. It
+/// ignores the order within collections and text, and the text in a value of the type `Response`.
+/// Checksums are not compared across a change of the state's structure, such as a new variant.
 ///
 /// # Depth of values
 ///

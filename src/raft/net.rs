@@ -15,6 +15,7 @@ mod inquiry;
 mod late_votes;
 mod leadership_transfer;
 mod link;
+mod outage;
 mod peer;
 mod protection;
 mod quorum;
@@ -35,6 +36,7 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::task::JoinSet;
 
 pub use self::client::RaftPeer;
+pub(crate) use self::connection::LINK_CALLS_MAX;
 use self::connection::Target;
 pub use self::health::{ClassHealth, PeerHealth};
 pub use self::inquiry::Contact;
@@ -653,7 +655,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             identifier: self.identifier.clone(),
             keys: self.settings.keys.clone(),
             program: self.settings.program.clone(),
-            problem: Arc::default(),
+            outage: Arc::default(),
             last_resolved: Arc::default(),
         }
     }

@@ -16,6 +16,7 @@ mod runtime;
 mod service;
 mod state;
 mod store;
+mod window;
 
 use std::any::Any;
 use std::marker::PhantomData;

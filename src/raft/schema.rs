@@ -5,6 +5,7 @@
 //! and with each member.
 
 mod merge;
+mod reader;
 mod sample;
 mod shape;
 mod trace;
@@ -57,6 +58,25 @@ impl Schema {
     /// Returns the number of the newest version.
     pub fn newest(&self) -> usize {
         self.0.len().saturating_sub(1)
+    }
+
+    /// Returns a hash of the structure of each version's state. The checksums of two states can be
+    /// compared only if it is the same.
+    pub fn layouts(&self) -> Vec<u64> {
+        self.0.iter().map(|it| it.state.layout()).collect()
+    }
+
+    /// Returns whether another program's commands have exactly the same shapes, in the versions that
+    /// both have.
+    pub fn has_commands_of(&self, theirs: &Schema) -> bool {
+        let mut versions = self.0.iter().zip(&theirs.0);
+        versions.all(|(ours, theirs)| ours.command.nodes == theirs.command.nodes)
+    }
+
+    /// Returns false if the program with this schema cannot decode a command of this version.
+    pub fn may_read_command(&self, version: usize, command: &[u8]) -> bool {
+        let types = self.0.get(version);
+        types.is_none_or(|it| reader::may_read(&it.command, command))
     }
 
     /// Encodes the schema.
@@ -139,9 +159,14 @@ impl FromIterator<Schema> for Schema {
 }
 
 fn check(ours: &Shape, theirs: &Shape) -> Result<(), String> {
-    let merged = merge(ours, theirs).map(drop);
+    let merged = merge(ours, theirs).and_then(|_| {
+        let reverse = merge(theirs, ours).map(drop);
+        reverse.map_err(|why| why.replace("this program", "that member"))
+    });
     merged.map_err(|why| format!("this program and that member have different types: {why}"))
 }
 
+#[cfg(test)]
+mod changes;
 #[cfg(test)]
 mod tests;

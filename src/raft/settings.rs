@@ -34,6 +34,6 @@ pub(crate) trait Program: Debug + Send + Sync + RefUnwindSafe {
     /// Returns the encoded schema.
     fn schema(&self) -> Bytes;
 
-    /// Checks a peer's schema, which is `None` if its release has none.
-    fn check_peer(&self, theirs: &Schema) -> Result<(), String>;
+    /// Checks the schema of the peer with this encoded ID.
+    fn check_peer(&self, peer: &[u8], theirs: Schema) -> Result<(), String>;
 }

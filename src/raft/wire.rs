@@ -97,6 +97,8 @@ pub(crate) enum FaultKind {
     /// The peer has rejoined the cluster, and does not vote until it has caught up, or its state
     /// machine is too far behind for more entries.
     CatchingUp,
+    /// The peer's own data has been refused.
+    Refused,
 }
 
 impl FaultKind {
@@ -110,6 +112,7 @@ impl FaultKind {
             FaultKind::SnapshotBroken => 6,
             FaultKind::NotAdmitted => 7,
             FaultKind::CatchingUp => 8,
+            FaultKind::Refused => 9,
             FaultKind::Other(number) => number,
         }
     }
@@ -124,6 +127,7 @@ impl FaultKind {
             6 => FaultKind::SnapshotBroken,
             7 => FaultKind::NotAdmitted,
             8 => FaultKind::CatchingUp,
+            9 => FaultKind::Refused,
             number => FaultKind::Other(number),
         }
     }

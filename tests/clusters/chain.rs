@@ -1,5 +1,6 @@
 //! Chain replication: a model check and a simulation of the protocol, and clusters on loopback.
 
+mod audit;
 pub(crate) mod cluster;
 mod control_plane;
 mod directories;
@@ -9,7 +10,6 @@ mod invariants;
 pub(crate) mod journal;
 mod keys;
 mod model;
-mod old_replica;
 mod other_chain;
 mod overload;
 mod progress;

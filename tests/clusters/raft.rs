@@ -6,6 +6,7 @@
     reason = "the error types are defined by openraft"
 )]
 
+pub(crate) mod audit;
 mod backups;
 mod cluster;
 mod conformance;
@@ -17,6 +18,7 @@ mod disk;
 mod machine;
 mod network;
 mod node;
+mod overload;
 mod protection;
 mod replicated;
 mod slow;

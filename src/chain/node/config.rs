@@ -57,7 +57,8 @@ pub struct NodeConfig {
     /// directory's data is then moved below `aside`. Default `None`.
     ///
     /// Take the value from the [`Conflict`](crate::Conflict::loss) with which the replica has
-    /// stopped. It applies only to those writes.
+    /// stopped. It applies only to those writes. The value in a [`NodeError::OtherState`] instead
+    /// accepts the state that the program has rebuilt.
     pub accept_loss: Option<Loss>,
     /// The key of each replica, which a secure endpoint requires. Only the holder of a replica's key
     /// can replicate under its ID. An ID may have several keys, for rotation. Every other

@@ -5,6 +5,7 @@ mod join;
 use std::future::ready;
 use std::sync::Arc;
 
+use aqueduct_raft::internal::Unsaved;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
 
@@ -13,7 +14,7 @@ use super::shared::{Job, Shared};
 use crate::error::NodeError;
 use crate::machine::StateMachine;
 use crate::membership::Stamp;
-use crate::replica::BACKLOG_BYTES;
+use crate::replica::{BACKLOG_BYTES, Replica};
 use crate::storage::Storage;
 
 type Checkpointed = Result<(u64, u64), NodeError>;
@@ -89,7 +90,17 @@ impl<S: StateMachine> Disk<S> {
             }
             self.storage.steps().add();
         }
-        self.store_mark().await
+        self.store_mark().await?;
+        self.save_checksums(Replica::seal_audit).await
+    }
+
+    async fn save_checksums(
+        &mut self,
+        take: fn(&mut Replica<S>) -> Option<Unsaved>,
+    ) -> Result<(), NodeError> {
+        let new =
+            (self.shared).with(|core| (!core.has_panicked).then(|| take(&mut core.replica))?);
+        self.storage.save_checksums(new).await
     }
 
     async fn append(&mut self) -> Result<(), NodeError> {
@@ -157,6 +168,10 @@ impl<S: StateMachine> Disk<S> {
                 // An earlier link may have ended in the middle of a snapshot.
                 self.storage.discard_incoming().await?;
                 let _ = done.send(self.join(stamp, &offer).await?);
+            }
+            Job::Audit(done) => {
+                self.save_checksums(Replica::tick_audit).await?;
+                let _ = done.send(());
             }
             Job::Chunk { bytes, is_first } => self.storage.receive(bytes, is_first).await?,
             Job::Discard => self.storage.discard_incoming().await?,

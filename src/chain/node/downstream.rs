@@ -66,7 +66,7 @@ impl<S: StateMachine> Downstream<'_, S> {
         let _ = writer.send(frame(&offer)).await;
         let start = loop {
             let message = self.next(&mut reader).await;
-            match message.inspect_err(|error| self.shared.on_call_failed(error.downcast_ref()))? {
+            match message? {
                 Upward::Start(start) => break start,
                 Upward::Heartbeat => {}
                 Upward::Ack(_) | Upward::Recorded(_) => {

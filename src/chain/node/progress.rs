@@ -62,12 +62,8 @@ pub(super) async fn is_reached_by<S: StateMachine>(
 ) -> bool {
     let body = Postcard.encode_unchecked(me).unwrap_or_default();
     let call = shared.peers.call(tail, REACH, body);
-    match timeout(shared.config.lease * 2, call).await {
-        Ok(Ok(Ok(is_reached))) => is_reached,
-        Ok(Err(error)) => {
-            shared.on_call_failed(Some(&error));
-            false
-        }
-        _ => false,
-    }
+    matches!(
+        timeout(shared.config.lease * 2, call).await,
+        Ok(Ok(Ok(true)))
+    )
 }

@@ -17,11 +17,13 @@ use super::progress;
 use super::shared::Shared;
 use super::upstream::IncomingLink;
 use crate::error::NodeError;
+use crate::interface::Interface;
 use crate::machine::{MESSAGE_BYTES_MAX, Outcome, StateMachine, Write};
 use crate::membership::{Member, Stamp};
 use crate::replica::{Ack, Read, Rejection};
 use crate::wire::{
-    BODY_BYTES_MAX, Frame, LINK, REACH, READ, RESERVED, STATUS, VERSION, WRITE, wants_other_chain,
+    BODY_BYTES_MAX, CHECKSUMS, Frame, INTERFACE, LINK, REACH, READ, STATUS, VERSION, WRITE,
+    wants_other_chain,
 };
 
 const HANDLERS_MAX: usize = 4_096;
@@ -36,6 +38,7 @@ const NOT_PREDECESSOR: &str = "only the predecessor's key may replicate";
 struct ReplicaService<S: StateMachine> {
     shared: Arc<Shared<S>>,
     links: mpsc::Sender<IncomingLink>,
+    interface: Interface,
     large_requests: Semaphore,
     probes: Semaphore,
 }
@@ -44,9 +47,11 @@ pub(super) async fn serve<S: StateMachine>(
     shared: Arc<Shared<S>>,
     listener: Listener,
     links: mpsc::Sender<IncomingLink>,
+    interface: Interface,
 ) -> Result<(), NodeError> {
     let hello = Hello {
         node: shared.name.identity(shared.config.id).node,
+        service: interface.service(),
         ..shared.name.hello()
     };
     let config = ServerConfig {
@@ -58,6 +63,7 @@ pub(super) async fn serve<S: StateMachine>(
     let service = ReplicaService {
         shared,
         links,
+        interface,
         large_requests,
         probes: Semaphore::new(PROBES_MAX),
     };
@@ -84,7 +90,7 @@ impl<S: StateMachine> ReplicaService<S> {
         if key.is_none() && !shared.config.replica_keys.is_empty() {
             return Err(refused("this needs a client key or certificate"));
         }
-        match !matches!(cx.method, LINK | RESERVED | REACH) || shared.peers.is_replica(key) {
+        match !matches!(cx.method, LINK | REACH | CHECKSUMS) || shared.peers.is_replica(key) {
             true => Ok(()),
             false => Err(refused(NOT_PREDECESSOR)),
         }
@@ -130,10 +136,10 @@ impl<S: StateMachine> ReplicaService<S> {
                 let link = timeout(self.shared.config.lease, self.link(cx, body)).await;
                 link.unwrap_or_else(|_| Err(refused("the replica is in an earlier epoch")))
             }
-            RESERVED => {
-                self.shared.warn_of_old_replica();
-                let text = "unknown method; the calling replica is too old, so upgrade it";
-                Err(Status::refused(code::UNKNOWN_METHOD, text))
+            INTERFACE => respond(&Ok(&self.interface)),
+            CHECKSUMS => {
+                let epoch = request(body).await?;
+                respond(&epoch.and_then(|it| self.shared.lock().replica.checksums(it)))
             }
             _ => Err(Status::refused(code::UNKNOWN_METHOD, "unknown method")),
         }
@@ -180,7 +186,7 @@ impl<S: StateMachine> ReplicaService<S> {
             Some(()) = self.query_version() => {}
         }
         let core = shared.lock();
-        match core.has_panicked {
+        match core.has_panicked || core.replica.mismatch().is_some() {
             true => Err(Rejection::Role(core.replica.role())),
             false => Ok(core.replica.state().machine().query(query)),
         }

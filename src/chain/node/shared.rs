@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
-use aqueduct_rpc::msg::{RpcError, code};
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -42,7 +41,6 @@ pub(super) struct Shared<S: StateMachine> {
     /// Makes the node read the membership again.
     pub(super) wake_control: Notify,
     progress: Notify,
-    old_replica_warning: Once,
     core: Mutex<Core<S>>,
 }
 
@@ -81,6 +79,8 @@ pub(super) enum Job {
     Claim(Stamp, oneshot::Sender<()>),
     /// Prepares a joiner for the tail's writes. The result is the value for `Upward::Start`.
     Join(Stamp, Offer, oneshot::Sender<Option<u64>>),
+    /// Stores the new checksums of the state.
+    Audit(oneshot::Sender<()>),
     /// Stores a part of a snapshot.
     Chunk { bytes: Bytes, is_first: bool },
     /// Deletes the stored parts of a snapshot.
@@ -145,7 +145,6 @@ impl<S: StateMachine> Shared<S> {
             wake_upstream: Notify::new(),
             wake_control: Notify::new(),
             progress: Notify::new(),
-            old_replica_warning: Once::new(),
         }
     }
 
@@ -237,19 +236,6 @@ impl<S: StateMachine> Shared<S> {
         if let Some(problem) = problem.filter(|it| Some(it) != before.as_ref()) {
             tracing::info!(problem, "the chain replica is not serving");
         }
-    }
-
-    /// Warns if a call has failed because the other replica lacks the method.
-    pub(super) fn on_call_failed(&self, error: Option<&RpcError>) {
-        if matches!(error, Some(RpcError::Remote(it)) if it.code == code::UNKNOWN_METHOD) {
-            self.warn_of_old_replica();
-        }
-    }
-
-    pub(super) fn warn_of_old_replica(&self) {
-        self.old_replica_warning.call_once(|| {
-            tracing::warn!("a neighbor in the chain is too old for this replica; upgrade it");
-        });
     }
 
     pub(super) fn status(&self) -> NodeStatus {

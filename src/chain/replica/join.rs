@@ -1,6 +1,6 @@
 //! How a replica that has data returns to its chain without losing committed writes.
 
-use super::{Rejection, Replica, Transfer};
+use super::{Auditor, Rejection, Replica, Transfer};
 use crate::history::{History, Offer, Overlap};
 use crate::machine::{State, StateMachine, Write};
 use crate::membership::Role;
@@ -41,8 +41,11 @@ impl<S: StateMachine> Replica<S> {
         writes: Vec<Write>,
         committed: u64,
         retained_bytes: u64,
+        mut auditor: Auditor,
     ) -> Result<Self, Rejection> {
+        auditor.on_loaded(&state, committed);
         let mut replica = Replica::new(state, Vec::new())?;
+        replica.auditor = auditor;
         replica.retain(retained_bytes);
         for write in writes {
             replica.push(write)?;

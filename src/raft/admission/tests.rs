@@ -177,7 +177,7 @@ fn cluster_initialized_by_two_nodes_agrees_on_one_id() {
     assert_eq!(exchange(&mut three, &mut two), ADMITTED);
     create_cluster(&mut three, 6, &[1]);
     assert_eq!(exchange(&mut three, &mut one), ADMITTED);
-    assert_eq!([one, three].map(|it| it.ledger.founding_id()), [Some(5); 2]);
+    assert_eq!([one, three].map(|it| it.ledger.founding_id()), [Some(6); 2]);
 }
 
 #[test]

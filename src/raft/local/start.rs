@@ -94,7 +94,7 @@ impl<C: BasicTypes> LocalNode<C> {
             log,
             is_partitioned,
             removal,
-            proposals: Arc::default(),
+            transfers: watch::Sender::new(0),
             changes: Arc::new(Semaphore::new(1)),
         };
         let (descriptor_wait, stopped) = (DescriptorWait::new(store.files()), node.stopped());

@@ -4,6 +4,7 @@ use std::fmt;
 use std::pin::Pin;
 
 use openraft::error::Fatal;
+use tokio::sync::watch;
 
 use super::{BasicTypes, LocalNode, Unserved};
 use crate::durable::DiskFailure;
@@ -58,7 +59,7 @@ impl<C: BasicTypes> LocalNode<C> {
     /// # Cancel safety
     /// An election that has started continues.
     pub async fn hand_over(&self) -> Option<u64> {
-        let _paused = self.proposals.write().await;
+        let _transfer = Transfer::begin(&self.transfers);
         self.net.hand_over(&self.raft).await
     }
 
@@ -70,7 +71,9 @@ impl<C: BasicTypes> LocalNode<C> {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn may_propose(&self) -> Result<(), Unserved> {
-        drop(self.proposals.read().await);
+        if *self.transfers.borrow() > 0 {
+            drop(self.transfers.subscribe().wait_for(|it| *it == 0).await);
+        }
         self.check_leading()
     }
 
@@ -86,6 +89,22 @@ impl<C: BasicTypes> LocalNode<C> {
             disks: self.disks.clone(),
             log_closed: Box::pin(self.log.closed()),
         }
+    }
+}
+
+/// Counts a transfer of the leadership until it is dropped.
+struct Transfer<'a>(&'a watch::Sender<usize>);
+
+impl<'a> Transfer<'a> {
+    fn begin(transfers: &'a watch::Sender<usize>) -> Self {
+        transfers.send_modify(|it| *it += 1);
+        Transfer(transfers)
+    }
+}
+
+impl Drop for Transfer<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|it| *it -= 1);
     }
 }
 

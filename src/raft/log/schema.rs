@@ -1,4 +1,4 @@
-//! The record of the application's types, which a log keeps for its owner.
+//! The records of the application's types and of its state's checksums, which a log keeps for its owner.
 
 use std::io;
 
@@ -6,8 +6,9 @@ use bytes::Bytes;
 use openraft::{ErrorSubject, ErrorVerb, RaftTypeConfig};
 
 use super::RedbLog;
-use super::disk::{SCHEMA, Write};
+use super::disk::{CHECKSUMS, SCHEMA, Write};
 use super::seal::seal;
+use crate::audit::Unsaved;
 
 impl<C: RaftTypeConfig> RedbLog<C> {
     /// Returns the encoded schema of the stored data, if one was recorded.
@@ -35,6 +36,31 @@ impl<C: RaftTypeConfig> RedbLog<C> {
                 name,
                 sealed,
                 durable,
+            })
+        });
+        saving.await.map_err(io::Error::other)
+    }
+
+    /// Returns the encoded checksums that were stored when the log was opened.
+    #[doc(hidden)]
+    pub fn checksums(&self) -> Option<Bytes> {
+        self.lock().contents.checksums.clone()
+    }
+
+    /// Stores checksums behind all earlier writes.
+    ///
+    /// # Errors
+    /// If the log cannot be written.
+    ///
+    /// # Cancel safety
+    /// A write that has started still completes.
+    #[doc(hidden)]
+    pub async fn save_checksums(&self, checksums: Unsaved) -> io::Result<()> {
+        let saving = self.write(ErrorVerb::Write, ErrorSubject::Store, |_| {
+            Ok(Write::Meta {
+                name: CHECKSUMS,
+                sealed: seal(&checksums.encoded)?,
+                durable: checksums.needs_sync,
             })
         });
         saving.await.map_err(io::Error::other)

@@ -8,6 +8,7 @@ use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 use bytes::Bytes;
 
 use super::StateMachine;
+use crate::audit::Digest;
 use crate::schema::Schema;
 
 /// An encoded response, or the reason why it has no readable encoding.
@@ -18,6 +19,8 @@ pub(crate) trait Machine: Any + Send {
     fn apply_encoded(&mut self, index: u64, command: &[u8]) -> Result<Response, CodecError>;
 
     fn duplicate(&self) -> Box<dyn Machine>;
+
+    fn digest(&self, layout: u64) -> Option<Digest>;
 
     /// Encodes the state, unless it could not be read back.
     fn encode(self: Box<Self>) -> Result<Bytes, CodecError>;
@@ -33,6 +36,10 @@ impl<S: StateMachine> Machine for S {
 
     fn duplicate(&self) -> Box<dyn Machine> {
         Box::new(self.clone())
+    }
+
+    fn digest(&self, layout: u64) -> Option<Digest> {
+        Digest::of::<S::Response>(self, layout)
     }
 
     fn encode(self: Box<Self>) -> Result<Bytes, CodecError> {

@@ -20,9 +20,10 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
 
 use super::failure::{Failure, FailureHandling, FailureTracker};
+use super::outage::Outage;
 use super::shared_settings::difference;
 use super::{BACKOFF_MIN, lock, schema};
-use crate::identify::{Identifier, REFUSED};
+use crate::identify::{ConnectError, Identifier};
 use crate::keys::NodeKeys;
 use crate::settings::Program;
 
@@ -33,7 +34,7 @@ const HANDSHAKES_MAX: usize = 8;
 const NEW_PORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most forwarded calls in flight on a connection, which allows 256 calls. Further ones wait.
-const LINK_CALLS_MAX: usize = 240;
+pub(crate) const LINK_CALLS_MAX: usize = 240;
 
 /// The peer's address, and the settings for connecting to it.
 #[derive(Clone, Debug)]
@@ -49,8 +50,8 @@ pub(super) struct Target {
     /// The maximum backoff between connection attempts.
     pub(super) backoff_max: Duration,
     pub(super) identifier: Option<Arc<Identifier>>,
-    /// Why the last attempt to connect failed, unless a later one succeeded.
-    pub(super) problem: Arc<Mutex<Option<String>>>,
+    /// The connections to one peer share it.
+    pub(super) outage: Arc<Mutex<Outage>>,
     /// The addresses from the last successful name resolution.
     pub(super) last_resolved: Arc<Mutex<Option<Arc<[SocketAddr]>>>>,
 }
@@ -94,18 +95,15 @@ impl Target {
         }
     }
 
-    /// Connects, checks the peer, and records the result.
-    async fn open(&self) -> Result<RpcClient, String> {
+    /// Connects, and checks the peer.
+    async fn open(&self) -> Result<RpcClient, ConnectError> {
         let opened = tokio::time::timeout(self.connect_timeout, self.clone().handshake()).await;
         let opened = opened.unwrap_or_else(|_| Err("the handshake timed out".to_owned()));
-        let has_answered = opened.is_ok();
-        let checked = async { self.check(opened?).await }.await;
-        self.record_problem(checked.as_ref().err(), has_answered);
-        checked
+        self.check(opened.map_err(ConnectError::Unreachable)?).await
     }
 
     /// Checks the peer's data directory (IDENTIFY) and its types.
-    async fn check(&self, client: RpcClient) -> Result<RpcClient, String> {
+    async fn check(&self, client: RpcClient) -> Result<RpcClient, ConnectError> {
         let timeout = self.connect_timeout;
         let identified = async {
             match &self.identifier {
@@ -115,32 +113,21 @@ impl Target {
         };
         let compared = async {
             match &self.program {
-                Some(program) => program.check_peer(&schema::ask(&client, timeout).await?),
+                Some(program) => program.check_peer(
+                    &self.hello.expect_node,
+                    schema::ask(&client, timeout).await?,
+                ),
                 None => Ok(()),
             }
         };
         let (identified, compared) = tokio::join!(identified, compared);
-        identified.and(compared).map(|()| client)
+        identified?;
+        Ok(compared.map(|()| client)?)
     }
 
     fn admits(&self, client: &RpcClient) -> bool {
         let identifier = self.identifier.as_ref();
         identifier.is_none_or(|identifier| identifier.gate.admits(&client.peer()))
-    }
-
-    /// Logs the start and the end of an outage, and each new reason to refuse a peer that answers.
-    fn record_problem(&self, problem: Option<&String>, has_answered: bool) {
-        let before = std::mem::replace(&mut *lock(&self.problem), problem.cloned());
-        let addr = self.addr.escape_debug();
-        match problem.map(|it| (it.starts_with(REFUSED), it.escape_debug())) {
-            _ if before.as_ref() == problem => {}
-            None => tracing::info!("the node at {addr} is reachable"),
-            Some((true, why)) => tracing::warn!("the node at {addr} is {why}"),
-            Some((false, why)) if has_answered || before.is_none() => {
-                tracing::warn!("cannot connect to the node at {addr}: {why}");
-            }
-            Some(_) => {}
-        }
     }
 
     /// Resolves the peer's name. Falls back to the previous result if the resolver fails or is
@@ -314,6 +301,8 @@ impl Connection {
 
     async fn open(self: Arc<Self>) {
         let opened = self.target.open().await;
+        let (addr, error) = (&self.target.addr, opened.as_ref().err());
+        lock(&self.target.outage).on_attempt(addr, error, self.clock.now());
         let phase = match opened {
             Ok(client) => {
                 let mut state = self.lock();
@@ -322,7 +311,7 @@ impl Connection {
                 state.opened += 1;
                 Phase::Open(client, state.opened)
             }
-            Err(why) => self.closed(why),
+            Err(why) => self.closed(why.to_string()),
         };
         self.phase.send_replace(phase);
     }
@@ -341,14 +330,14 @@ impl Connection {
             let identified = identifier
                 .identify(&client, self.target.connect_timeout)
                 .await;
-            if let Some(why) = identified.err().filter(|why| why.starts_with(REFUSED)) {
+            if let Err(ConnectError::Refused(why)) = identified {
                 self.on_failure(&Failure::Broken(why), Some(number));
             }
         }
     }
 
-    pub(super) fn problem(&self) -> Option<String> {
-        lock(&self.target.problem).clone()
+    pub(super) fn problem(&self) -> Option<ConnectError> {
+        lock(&self.target.outage).cause().cloned()
     }
 
     pub(super) fn on_response(&self) {

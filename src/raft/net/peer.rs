@@ -19,7 +19,7 @@ use super::budget::Budget;
 use super::connection::{Connection, Target};
 use super::failure::Failure;
 use super::health::{ClassHealth, PeerHealth};
-use crate::identify::REFUSED;
+use crate::identify::ConnectError;
 use crate::latency::{EXTENSION_FACTOR, Latency, Source};
 use crate::wire::decode_response;
 use openraft::RaftTypeConfig;
@@ -118,8 +118,10 @@ impl Peer {
             snapshot,
             incarnation,
             faults: self.faults.load(Ordering::Relaxed),
-            is_refused: problem.as_ref().is_some_and(|why| why.starts_with(REFUSED)),
-            problem: problem.or_else(|| Some(lock(&self.refused_snapshot).as_ref()?.why.clone())),
+            is_refused: matches!(problem, Some(ConnectError::Refused(_))),
+            problem: problem
+                .map(|it| it.to_string())
+                .or_else(|| Some(lock(&self.refused_snapshot).as_ref()?.why.clone())),
         }
     }
 

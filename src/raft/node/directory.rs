@@ -13,7 +13,8 @@ use super::entry::{Operation, Payload};
 use super::error::NodeError;
 use super::format::Format;
 use super::state::State;
-use super::store::{Store, Types, read};
+use super::store::{Auditor, Store, Types, read};
+use crate::audit::Audit;
 use crate::durable::{create_directory, retry_while_busy, sync_name};
 use crate::identity::PeerIdentity;
 use crate::local::StartError;
@@ -105,10 +106,11 @@ fn load(
     let newest = logged.max(state.unwrap_or(0));
     format.versions.get(newest)?;
     let commands = Some(newest);
+    let auditor = Auditor::new(Audit::open(log.checksums().as_deref())?, schema.layouts());
     let schema = schema.adopt(log.schema().as_deref(), InUse { state, commands })?;
     let state = head.map_or_else(|| Ok(State::new(&format.versions)), |it| format.decode(it));
     let state = (state.map_err(in_snapshot)?, bytes.map_or(0, |it| it.len()));
-    let store = Arc::new(Store::new(config, format, (log, files), state));
+    let store = Arc::new(Store::new(config, format, (log, files), state, auditor));
     Ok(Opened { store, schema })
 }
 

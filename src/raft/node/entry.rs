@@ -98,12 +98,12 @@ impl Payload {
         }
     }
 
-    pub(super) fn command_bytes(&self) -> usize {
+    /// Returns the version and the encoding of the command, if this is one.
+    pub(super) fn command(&self) -> Option<(usize, &[u8])> {
         match self {
-            Payload::Bare(encoded) | Payload::V1(Operation::Command(Command { encoded, .. })) => {
-                encoded.len()
-            }
-            _ => 0,
+            Payload::Bare(encoded) => Some((0, encoded)),
+            Payload::V1(Operation::Command(command)) => Some((command.version, &command.encoded)),
+            _ => None,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::audit::Mismatch;
 use crate::local::{Failure, Leader, Unserved};
 use crate::refusal::Refusal;
 
@@ -93,9 +94,37 @@ pub enum NodeError {
     /// The application has shut the node down.
     #[error("it was shut down")]
     ShutDown,
+    /// The log has given another state than it did before, or than it gave the leader. The node's data
+    /// is left as it is. See [changing `apply`](crate::StateMachine#changing-apply).
+    #[error(
+        "the state after entry {index} differs from that of {}, so `apply` or a type has changed, or \
+         `apply` is not deterministic. Run the program that applied the log first, and make the change \
+         with an `Upgrade`. If no program gives that state again, stop all members, and call \
+         `RaftNode::recover` on one",
+        if *.is_with_leader { "the leader" } else { "this node's earlier run" }
+    )]
+    #[non_exhaustive]
+    OtherState {
+        /// The entry after which the states differ. The cause may be an earlier one.
+        index: u64,
+        /// Whether the other state is the leader's.
+        is_with_leader: bool,
+    },
 }
 
 impl NodeError {
+    pub(super) fn of_mismatch(
+        Mismatch {
+            index,
+            is_with_leader,
+        }: Mismatch,
+    ) -> Self {
+        NodeError::OtherState {
+            index,
+            is_with_leader,
+        }
+    }
+
     pub(super) fn of(failure: Failure) -> Self {
         match failure {
             Failure::Refused(refusal) => NodeError::Refused(refusal),

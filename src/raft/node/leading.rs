@@ -6,38 +6,42 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::error::RaftError;
-use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::entry::{Outcome, Payload, Stage};
 use super::error::{NodeError, RequestError};
-use super::program::check_known;
+use super::program::{Application, check_known};
 use super::store::{Store, Types};
+use super::window::{AttemptError, Window};
 use crate::local::{LocalNode, Term, Unserved};
 
-/// The most bytes of uncommitted commands. Further writes wait.
-const WINDOW_BYTES: usize = 8 << 20;
-/// A command counts as at least this many bytes, so the window holds 1,024 commands.
-const COMMAND_BYTES_MIN: usize = 8 << 10;
+/// The most uncommitted commands. Further writes wait.
+const UNCOMMITTED_MAX: usize = 1_024;
 
 pub(super) struct Leading {
     pub(super) local: LocalNode<Types>,
     pub(super) store: Arc<Store>,
     /// The longest time that a request takes.
     pub(super) timeout: Duration,
-    /// Has a permit for each byte of commands that may be uncommitted.
-    window: Arc<Semaphore>,
+    pub(super) program: Arc<Application>,
+    window: Window,
     /// The last stage that all members are known to read, and what keeps the cluster from a later one.
     obstacle: watch::Sender<Option<(Stage, String)>>,
 }
 
 impl Leading {
-    pub(super) fn new(local: LocalNode<Types>, store: Arc<Store>, timeout: Duration) -> Self {
+    pub(super) fn new(
+        local: LocalNode<Types>,
+        store: Arc<Store>,
+        program: Arc<Application>,
+        timeout: Duration,
+    ) -> Self {
         Leading {
             local,
             store,
             timeout,
-            window: Arc::new(Semaphore::new(WINDOW_BYTES)),
+            program,
+            window: Window::new(UNCOMMITTED_MAX, timeout),
             obstacle: watch::Sender::new(None),
         }
     }
@@ -49,9 +53,15 @@ impl Leading {
         }
     }
 
+    /// Returns why the node has stopped by itself, if it has.
+    pub(super) fn failure(&self) -> Option<NodeError> {
+        self.store
+            .mismatch()
+            .or(self.local.failure().map(NodeError::of))
+    }
+
     pub(super) fn why_stopped(&self) -> RequestError {
-        let why = self.local.failure().map(NodeError::of);
-        RequestError::stopped(why.unwrap_or(NodeError::ShutDown))
+        RequestError::stopped(self.failure().unwrap_or(NodeError::ShutDown))
     }
 
     pub(super) fn check_leading(&self) -> Result<(), RequestError> {
@@ -61,19 +71,36 @@ impl Leading {
 
     /// Commits an entry, whose command must be within the size limit. The caller bounds the wait
     /// for the commit.
-    pub(super) async fn propose(&self, payload: Payload) -> Result<Outcome, RequestError> {
-        let (raft, bytes) = (&self.local.raft, payload.command_bytes());
+    pub(super) async fn propose(&self, payload: Payload) -> Result<Outcome, AttemptError> {
+        let permit = self.admit(&payload).await?;
+        Ok(self.commit(payload, permit).await?)
+    }
+
+    /// Waits until an entry may be proposed. Until then, it certainly has no effect.
+    pub(super) async fn admit(
+        &self,
+        payload: &Payload,
+    ) -> Result<OwnedSemaphorePermit, AttemptError> {
         self.check_leading()?;
-        let room = async {
-            self.reach(payload.needs()).await?;
-            let permits = bytes.max(COMMAND_BYTES_MIN) as u32;
-            Ok::<_, RequestError>(self.window.clone().acquire_many_owned(permits).await)
-        };
-        // Under overload, a write that got in just before its deadline would only time out.
-        let full = |_| RequestError::Unavailable("too many writes are uncommitted".into());
-        let permit = timeout(self.timeout / 2, room).await.map_err(full)??;
-        let mut term = Term::current(raft);
+        let permit = self
+            .window
+            .enter(payload, self.reach(payload.needs()))
+            .await?;
+        let is_member = |id| self.local.members().get_node(&id).is_some();
+        self.program.check_readers(payload, is_member)?;
         self.local.may_propose().await.map_err(RequestError::of)?;
+        Ok(permit)
+    }
+
+    /// Commits an entry that has just been admitted.
+    pub(super) async fn commit(
+        &self,
+        payload: Payload,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<Outcome, RequestError> {
+        let raft = &self.local.raft;
+        let mut term = Term::current(raft);
+        self.check_leading()?;
         let proposal = raft.client_write_ff(payload).await;
         let proposal = proposal.map_err(RequestError::stopped)?;
         // The entry keeps its part of the window even if the caller stops waiting.

@@ -1,11 +1,14 @@
 //! [`Application`]: what a node tells its peers about its program, and requires of theirs.
 
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::entry::Stage;
+use super::entry::{Payload, Stage};
 use super::error::RequestError;
 use crate::machine::Versions;
 use crate::schema::Schema;
@@ -17,6 +20,8 @@ pub(super) struct Application {
     encoded: Bytes,
     /// The stage of this node's state. A reader cannot leave it half updated.
     stage: AssertUnwindSafe<watch::Receiver<Stage>>,
+    /// The schema of each peer whose commands differed when this node last connected to it.
+    different: Mutex<BTreeMap<u64, Arc<Schema>>>,
 }
 
 impl Application {
@@ -25,7 +30,34 @@ impl Application {
             encoded: schema.encode()?,
             schema,
             stage: AssertUnwindSafe(stage),
+            different: Mutex::default(),
         })
+    }
+
+    /// Fails if a peer for which `is_concerned` holds could not decode the entry, and would stop at it.
+    pub(super) fn check_readers(
+        &self,
+        payload: &Payload,
+        is_concerned: impl Fn(u64) -> bool,
+    ) -> Result<(), RequestError> {
+        let Some((version, command)) = payload.command() else {
+            return Ok(());
+        };
+        let different = self.different().clone();
+        for (id, schema) in different {
+            if is_concerned(id) && !schema.may_read_command(version, command) {
+                let why =
+                    format!("node {id} lacks a variant of this command, or has a narrower integer");
+                return Err(RequestError::NotUpgraded(why));
+            }
+        }
+        Ok(())
+    }
+
+    fn different(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Schema>>> {
+        self.different
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -34,12 +66,18 @@ impl Program for Application {
         self.encoded.clone()
     }
 
-    fn check_peer(&self, theirs: &Schema) -> Result<(), String> {
+    fn check_peer(&self, peer: &[u8], theirs: Schema) -> Result<(), String> {
         if theirs.newest() < self.stage.borrow().version() {
             let runs = describe(theirs.newest());
             return Err(format!("it {runs}, which the cluster has left behind"));
         }
-        self.schema.check_member(theirs)
+        self.schema.check_member(&theirs)?;
+        let id = Postcard.decode(peer).map_err(|it| it.to_string())?;
+        match self.schema.has_commands_of(&theirs) {
+            true => self.different().remove(&id),
+            false => self.different().insert(id, Arc::new(theirs)),
+        };
+        Ok(())
     }
 }
 

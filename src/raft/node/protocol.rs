@@ -1,6 +1,6 @@
 //! The calls with which a member hands a request to its leader (`docs/spec/WIRE.md`, section 17).
 
-use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::msg::{Codec, Postcard, code};
 use serde::{Deserialize, Serialize};
 
 use super::entry::{Entry, Operation, Outcome, Payload, Stage};
@@ -15,6 +15,11 @@ pub(super) const PROPOSE: u16 = 0x0300;
 pub(super) const READ_INDEX: u16 = 0x0301;
 /// Takes nothing, and returns a [`Survivor`](crate::restore::Survivor). Any node serves it.
 pub(super) const STATUS: u16 = 0x0302;
+/// Takes nothing, and returns the node's latest checksums of its state.
+pub(super) const CHECKSUMS: u16 = 0x0303;
+
+/// The status code with which a leader refuses [`PROPOSE`] after it has waited for room in vain.
+pub(super) const WINDOW_FULL: u16 = code::APPLICATION;
 
 /// The size limit of a request, which fits the largest command.
 pub(super) const REQUEST_BYTES_MAX: usize = COMMAND_BYTES_MAX + 128;

@@ -2,6 +2,7 @@
 //!
 //! The futures are boxed so that they are compiled in this crate, and not in each application.
 
+mod audit;
 mod forward;
 mod listen;
 mod requests;
@@ -26,10 +27,11 @@ use super::program::Application;
 use super::runtime::{Boxed, NodeRuntime};
 use super::service::{HANDLERS_MAX, NodeService};
 use super::store::Types;
+use super::window::Window;
 use crate::local::{LocalConfig, LocalNode, SnapshotInterval};
 use crate::log::RedbLog;
 use crate::machine::Versions;
-use crate::net::RaftNet;
+use crate::net::{LINK_CALLS_MAX, RaftNet};
 use crate::schema::Schema;
 use crate::server::RaftServer;
 use crate::sessions::ClientSession;
@@ -45,6 +47,8 @@ pub(super) struct Running {
     endpoint: Endpoint,
     leading: Arc<Leading>,
     session: ClientSession,
+    /// Bounds the writes that this node forwards, so that none waits at the leader for long.
+    forwarding: Window,
     _server: RaftServer,
     _tasks: JoinSet<()>,
     runtime: Arc<NodeRuntime>,
@@ -88,11 +92,13 @@ impl Running {
         let store = opened.store;
         let (id, name, log) = (config.id, store.format.versions.name, store.log.clone());
         let program = Application::new(schema, store.stage.subscribe());
-        let program = program.map_err(NodeError::Config)?;
+        let program = Arc::new(program.map_err(NodeError::Config)?);
+        let loaded = store.check_loaded().await;
+        loaded.map_err(|error| store.mismatch().unwrap_or(NodeError::failed(error)))?;
         let listener = endpoint.listen().map_err(NodeError::Listen)?;
         let net = RaftNet::builder(endpoint.clone(), config.identity(name)?)
             .node_keys(config.keys.clone())
-            .program(Arc::new(program))
+            .program(program.clone())
             .log(&log)
             .profile(&config.profile);
         let net = net.build().map_err(NodeError::config)?;
@@ -107,11 +113,16 @@ impl Running {
         };
         let mut tasks = JoinSet::new();
         let local = LocalNode::start(settings, net.clone(), log, store.clone(), &mut tasks).await;
-        let local = local.map_err(|error| directory::start_error(&config.directory, error))?;
+        let local = local.map_err(|error| {
+            store
+                .mismatch()
+                .unwrap_or(directory::start_error(&config.directory, error))
+        })?;
         let saved = local.log.save_schema(opened.schema).await;
         saved.map_err(NodeError::failed)?;
         let raft = local.raft.clone();
-        let leading = Arc::new(Leading::new(local, store, config.timeout));
+        let leading = Arc::new(Leading::new(local, store, program, config.timeout));
+        tasks.spawn(audit::run(leading.clone()));
         tasks.spawn(leading.clone().upgrade_cluster());
         let limits = ServerConfig {
             threads: HANDLERS_MAX,
@@ -134,6 +145,7 @@ impl Running {
             );
         }
         Ok(Running {
+            forwarding: Window::new(LINK_CALLS_MAX, config.timeout),
             config,
             endpoint,
             leading,
@@ -146,7 +158,7 @@ impl Running {
 
     /// Returns why the node has stopped by itself, if it has.
     pub(super) fn failure(&self) -> Option<NodeError> {
-        self.leading.local.failure().map(NodeError::of)
+        self.leading.failure()
     }
 
     /// Completes when Raft has stopped. The future does not keep the files open.
@@ -156,26 +168,25 @@ impl Running {
 
     pub(super) fn shutdown(self: Arc<Self>) -> Boxed<'static, Result<(), NodeError>> {
         let (endpoint, runtime) = (self.endpoint.clone(), self.runtime.clone());
-        let handle = runtime.handle().clone();
         let closing = async move {
             self.leading.local.hand_over().await;
             let mut closing = self.leading.local.stop().await;
+            // A state machine that has failed reports that below.
+            let _ = self.leading.store.seal().await;
+            let mismatch = self.leading.store.mismatch();
             drop(self);
             closing.log_closed().await;
             endpoint.close(LINGER).await;
-            drop(runtime);
-            closing
-                .into_failure()
-                .map(NodeError::of)
+            mismatch
+                .or(closing.into_failure().map(NodeError::of))
                 .map_or(Ok(()), Err)
         };
-        // The task finishes even if the caller is cancelled.
-        let closing = timeout(CLOSE_TIMEOUT, handle.spawn(closing));
-        Box::pin(async {
-            let closed = closing
-                .await
-                .map_err(|_| NodeError::failed("the files are still open"))?;
-            closed.map_err(NodeError::failed)?
-        })
+        // The task finishes even if the caller is cancelled, and the caller may have no timers.
+        let closed = runtime.handle().clone().spawn(async move {
+            let closed = timeout(CLOSE_TIMEOUT, closing).await;
+            drop(runtime);
+            closed.unwrap_or_else(|_| Err(NodeError::failed("the files are still open")))
+        });
+        Box::pin(async { closed.await.map_err(NodeError::failed)? })
     }
 }

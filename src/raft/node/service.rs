@@ -12,8 +12,11 @@ use super::checker::Checker;
 use super::entry::Outcome;
 use super::error::RequestError;
 use super::leading::Leading;
-use super::protocol::{PROPOSE, READ_INDEX, REQUEST_BYTES_MAX, Rejection, STATUS};
+use super::protocol::{
+    CHECKSUMS, PROPOSE, READ_INDEX, REQUEST_BYTES_MAX, Rejection, STATUS, WINDOW_FULL,
+};
 use super::store::Types;
+use super::window::AttemptError;
 use crate::restore::Survivor;
 use crate::server::RaftService;
 
@@ -68,7 +71,18 @@ impl NodeService {
         let body = body.read_whole(REQUEST_BYTES_MAX).await;
         let body = body.map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))?;
         match cx.method {
-            PROPOSE => reply(self.propose(body).await),
+            PROPOSE => match self.propose(body).await {
+                Ok(outcome) => reply(Ok(outcome)),
+                Err(AttemptError::Other(error)) => reply::<Outcome>(Err(error)),
+                Err(AttemptError::WindowFull) => Err(Status::refused(
+                    WINDOW_FULL,
+                    "too many writes are uncommitted",
+                )),
+            },
+            CHECKSUMS => {
+                let checksums = self.leading.store.checksums().await;
+                Ok(Postcard.encode_unchecked(&checksums)?)
+            }
             READ_INDEX => {
                 let needs = Postcard.decode(&body).map_err(CodecError::refuse)?;
                 reply(self.leading.read_index(needs).await)
@@ -89,7 +103,7 @@ impl NodeService {
         }
     }
 
-    async fn propose(&self, body: Bytes) -> Result<Outcome, RequestError> {
+    async fn propose(&self, body: Bytes) -> Result<Outcome, AttemptError> {
         self.leading.propose(self.checker.check(body).await?).await
     }
 }

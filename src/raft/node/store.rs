@@ -3,6 +3,9 @@
 //! It applies commands and handles snapshots on blocking threads, so that the application's code
 //! cannot delay heartbeats. Queries run on the application's own threads.
 
+mod audited;
+mod lock;
+
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::sync::Arc;
@@ -13,8 +16,10 @@ use openraft::{
     StoredMembership,
 };
 use portable_atomic::{AtomicU64, Ordering::Relaxed};
-use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, watch};
+use tokio::sync::{Mutex, OwnedMappedMutexGuard, OwnedMutexGuard, watch};
 
+pub(super) use self::audited::Auditor;
+use self::lock::lock_while_polled;
 use super::config::NodeConfig;
 use super::entry::{self, Entry, Payload, Stage};
 use super::format::Format;
@@ -30,10 +35,12 @@ openraft::declare_raft_types!(pub(super) Types: D = Payload, R = entry::Outcome,
 impl BasicTypes for Types {}
 
 type Outcome<T> = Result<T, StorageError<u64>>;
+pub(super) type StateGuard = OwnedMappedMutexGuard<Option<State>, State>;
 
 pub(super) struct Store {
     /// It is `None` once the state machine has failed, so that a half-applied command is never seen.
-    state: Mutex<Option<State>>,
+    state: Arc<Mutex<Option<State>>>,
+    auditor: Auditor,
     files: Arc<SnapshotDir>,
     pub(super) format: Format,
     /// The stage of `state`.
@@ -51,11 +58,13 @@ impl Store {
         format: Format,
         (log, files): (RedbLog<Types>, SnapshotDir),
         (state, snapshot_bytes): (State, usize),
+        auditor: Auditor,
     ) -> Self {
         files.on_found(state.applied.index());
         Store {
             stage: watch::Sender::new(state.stage),
-            state: Mutex::new(Some(state)),
+            state: Arc::new(Mutex::new(Some(state))),
+            auditor,
             files: Arc::new(files),
             format,
             snapshot_bytes: AtomicU64::new(snapshot_bytes as u64),
@@ -64,8 +73,9 @@ impl Store {
         }
     }
 
-    pub(super) async fn state(&self) -> io::Result<MappedMutexGuard<'_, State>> {
-        MutexGuard::try_map(self.state.lock().await, Option::as_mut).map_err(|_| has_failed())
+    pub(super) async fn state(&self) -> io::Result<StateGuard> {
+        let state = OwnedMutexGuard::try_map(lock_while_polled(&self.state).await, Option::as_mut);
+        state.map_err(|_| self.mismatch().map_or_else(has_failed, io::Error::other))
     }
 
     /// Runs `work` on a blocking thread. An error or a panic stops Raft.
@@ -83,9 +93,16 @@ impl Store {
     fn apply_all(&self, entries: Vec<Entry>) -> io::Result<Vec<entry::Outcome>> {
         let mut slot = self.state.blocking_lock();
         let mut state = slot.take().ok_or_else(has_failed)?;
-        let apply = |entry| state.apply(&self.format.versions, entry);
-        let outcomes: Result<_, _> = entries.into_iter().map(apply).collect();
-        let outcomes = outcomes.map_err(io::Error::other)?;
+        let mut audit = self.auditor.lock();
+        let apply = |entry| {
+            let outcome = state
+                .apply(&self.format.versions, entry)
+                .map_err(io::Error::other)?;
+            self.auditor
+                .on_applied(&mut audit, &state)
+                .map(|()| outcome)
+        };
+        let outcomes = entries.into_iter().map(apply).collect::<io::Result<_>>()?;
         self.put(&mut slot, state);
         Ok(outcomes)
     }
@@ -192,7 +209,9 @@ impl RaftStateMachine<Types> for Arc<Store> {
         I: IntoIterator<Item = Entry> + Send,
     {
         let entries = Vec::from_iter(entries);
-        self.run(|store| store.apply_all(entries)).await
+        let outcomes = self.run(|store| store.apply_all(entries)).await;
+        self.save_mismatch().await;
+        outcomes
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
@@ -219,7 +238,9 @@ impl RaftStateMachine<Types> for Arc<Store> {
     ) -> Outcome<()> {
         let state = snapshot.into_state().await.map_err(fatal)?;
         let installed = self.run(|store| {
-            store.put(&mut store.state.blocking_lock(), state);
+            let mut slot = store.state.blocking_lock();
+            store.auditor.lock().on_installed(state.applied.index());
+            store.put(&mut slot, state);
             Ok(())
         });
         installed.await

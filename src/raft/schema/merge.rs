@@ -1,11 +1,11 @@
 //! Compares two shapes, and finds where the same bytes would decode as different values.
 //!
 //! A difference that can only make decoding fail is accepted: a variant at the end of one enum, or
-//! the width of an integer. So is a new name. A name that has changed its position is not.
+//! the width of an integer. So is a new name. A name that has changed its position, or may have, is not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::shape::{Kind, Node, Part, Shape};
+use super::shape::{Kind, Node, Part, SET, Shape};
 
 /// The most names and parts that one comparison handles. Two graphs have a quadratic number of pairs.
 const STEPS_MAX: usize = 1 << 19;
@@ -91,6 +91,19 @@ impl Merger<'_> {
     }
 
     fn compare(&self, ours: &Node, theirs: &Node) -> Result<(), String> {
+        if has_aliases_as_fields(self.ours, ours, theirs)
+            || has_aliases_as_fields(self.theirs, theirs, ours)
+        {
+            return Ok(());
+        }
+        if (ours.kind, theirs.kind) == (Kind::List, Kind::List)
+            && ours.name == SET
+            && ![SET, "Vec"].contains(&&*theirs.name)
+        {
+            return Err(
+                "this program has a set, which drops duplicates, in place of a sequence".into(),
+            );
+        }
         let has_fixed_parts = ours.kind != Kind::Enum;
         if ours.kind != theirs.kind || (has_fixed_parts && ours.parts.len() != theirs.parts.len()) {
             let (ours, theirs) = (describe(ours), describe(theirs));
@@ -115,7 +128,7 @@ impl Merger<'_> {
                 }
             }
         }
-        Ok(())
+        check_last_shared(ours, theirs)
     }
 
     /// Returns the type and the fields that lead to the node that is being merged.
@@ -136,6 +149,37 @@ impl Merger<'_> {
         names.reverse();
         names.join(".")
     }
+}
+
+/// Fails if two enums differ in length, and in the name of the last variant that both have. A variant
+/// may then have been inserted before one that was renamed.
+fn check_last_shared(ours: &Node, theirs: &Node) -> Result<(), String> {
+    let last = ours.parts.iter().zip(&theirs.parts).next_back();
+    match last.map(|(ours, theirs)| (&ours.names[..], &theirs.names[..])) {
+        Some((new @ [name, ..], old @ [other, ..]))
+            if ours.parts.len() != theirs.parts.len() && !new.iter().any(|it| old.contains(it)) =>
+        {
+            let (name, other) = (short(name), short(other));
+            Err(format!(
+                "this program has `{name}` in place of `{other}`, and another number of variants; \
+                 if one is a new name for the other, keep the old name with `#[serde(alias)]`"
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether the last fields of `node` may stand for aliases, so that neither their number nor
+/// their names tell anything. The trace cannot rule that out behind a field that validates its content,
+/// if the struct denies unknown fields.
+fn has_aliases_as_fields(shape: &Shape, node: &Node, other: &Node) -> bool {
+    let is_unknown =
+        |it: &&Part| !it.names.is_empty() && shape.nodes[it.node].kind == Kind::Unknown;
+    let unknown = node.parts.iter().rev().take_while(is_unknown).count();
+    let fields = node.parts.len() - unknown..=node.parts.len();
+    (node.kind, other.kind) == (Kind::Record, Kind::Record)
+        && unknown > 0
+        && fields.contains(&other.parts.len())
 }
 
 /// The positions of each name among the parts of a node.

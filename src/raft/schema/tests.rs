@@ -1,6 +1,6 @@
 #![expect(dead_code, reason = "only the shapes of these types are used")]
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -50,6 +50,11 @@ types! {
     tree { pub(super) enum T { Pair(Box<T>, Box<T>, u64), List(Vec<T>), Leaf } }
     signed_tree { pub(super) enum T { Pair(Box<T>, Box<T>, i64), List(Vec<T>), Leaf } }
     variants { pub(super) enum C { A { x: u64 }, B { x: u64 } } }
+    inserted_renamed { pub(super) enum C { Deposit(u32), Refund(u32), Withdrawal(u32) } }
+    appended_aliased { pub(super) enum C { Deposit(u32), #[serde(alias = "Withdraw")] Take(u32), Close } }
+    strict { #[serde(deny_unknown_fields)] pub(super) struct S { owner: Email, n: u32 } }
+    strict_aliased { #[serde(deny_unknown_fields)] pub(super) struct S { owner: Email, #[serde(alias = "n")] count: u32 } }
+    strict_signed { #[serde(deny_unknown_fields)] pub(super) struct S { owner: Email, #[serde(alias = "n")] count: i32 } }
     other_variants { pub(super) enum C { A { x: u64 }, B { x: i64 } } }
 }
 
@@ -72,6 +77,9 @@ fn changes_that_keep_the_meaning_are_accepted() {
     assert_eq!(difference::<first::C, appended::C>(), None);
     assert_eq!(difference::<first::C, renamed::D>(), None);
     assert_eq!(difference::<first::C, aliased::C>(), None);
+    assert_eq!(difference::<first::C, appended_aliased::C>(), None);
+    assert_eq!(difference::<strict::S, strict_aliased::S>(), None);
+    assert_eq!(difference::<BTreeSet<u8>, HashSet<u8>>(), None);
     assert_eq!(difference::<u64, ids::User>(), None);
     assert_eq!(difference::<Vec<u8>, Bytes>(), None);
     assert_eq!(difference::<BTreeMap<u8, i16>, HashMap<u8, i64>>(), None);
@@ -82,9 +90,11 @@ fn changes_that_would_be_misread_name_the_type_and_the_difference() {
     assert_refused::<u64, i64>("has `i64` in place of `u64`");
     assert_refused::<u8, u16>("has `u16` in place of `u8`");
     assert_refused::<f32, f64>("has `f64` in place of `f32`");
-    assert_refused::<Option<u8>, Vec<u8>>("has `Vec` in place of `Option`");
+    assert_refused::<Option<u8>, Vec<u8>>("has `Sequence` in place of `Option`");
     assert_refused::<[u8; 16], [u8; 32]>("32 fields in place of 16");
     assert_refused::<first::C, inserted::C>("`Withdraw` at position 3 instead of 2");
+    assert_refused::<first::C, inserted_renamed::C>("`Refund` in place of `Withdraw`");
+    assert_refused::<strict::S, strict_signed::S>("`i32` in place of `u32`");
     assert_refused::<first::C, removed::C>("`Withdraw` at position 1 instead of 2");
     assert_refused::<aliased::C, aliased_swap::C>("`Deposit` at position 2 instead of 1");
     assert_refused::<first::C, longer::C>(".Withdraw`, this program has 2 fields");
@@ -103,6 +113,43 @@ fn a_change_is_found_behind_recursive_nested_and_validating_types() {
     assert_refused::<Behind<u64>, Behind<i64>>(".5`");
     assert_refused::<Within<first::C>, Within<inserted::C>>(".Err`");
     assert_refused::<Duration, (u64, i32)>("`i32` in place of `u32`");
+}
+
+#[test]
+fn a_set_may_become_a_sequence_but_not_the_other_way() {
+    let (list, set) = (trace::<Vec<i64>>(), trace::<BTreeSet<i64>>());
+    assert!(merge(&set, &list).is_err_and(|why| why.contains("drops duplicates")));
+    assert!(merge(&list, &set).is_ok());
+    assert!(check(&list, &set).is_err_and(|why| why.contains("that member has a set")));
+    // Release 0.2.0 recorded both alike.
+    let mut recorded = set.clone();
+    recorded.nodes[0].name = "Vec".into();
+    assert!(merge(&set, &recorded).is_ok() && merge(&list, &recorded).is_ok());
+}
+
+#[test]
+fn a_type_that_panics_at_an_error_is_traced() {
+    #[derive(Deserialize)]
+    struct Name(#[serde(deserialize_with = "expecting")] String);
+    fn expecting<'de, D: serde::Deserializer<'de>>(input: D) -> Result<String, D::Error> {
+        Ok(String::deserialize(input).expect("a name is a string"))
+    }
+    assert_eq!(difference::<(Name, u64), (String, u64)>(), None);
+    assert_refused::<(Name, u64), (Name, i64)>("`i64` in place of `u64`");
+}
+
+#[test]
+fn only_a_change_of_the_values_changes_the_layout() {
+    fn layout<T: DeserializeOwned>() -> u64 {
+        trace::<T>().layout()
+    }
+    assert_eq!(layout::<first::C>(), layout::<renamed::D>());
+    assert_eq!(
+        layout::<(u32, u64, Vec<u8>)>(),
+        layout::<(ids::User, u64, Bytes)>()
+    );
+    assert_ne!(layout::<first::C>(), layout::<appended::C>());
+    assert_ne!(layout::<tree::T>(), layout::<signed_tree::T>());
 }
 
 #[test]
@@ -161,5 +208,8 @@ fn a_hostile_schema_is_refused_within_bounds() {
         assert!(Schema::decode(&schema(shape).unwrap()).is_err());
     }
     assert!(Schema::decode(&schema(ring(2)).unwrap()).is_ok());
+    let mut endless = ring(1);
+    endless.nodes[0].kind = Kind::Record;
+    assert!(reader::may_read(&endless, &[1]) && reader::may_read(&ring(1), &[1; 10_000]));
     assert!(Schema::decode(&[2]).is_err_and(|why| why.contains("format 2")));
 }

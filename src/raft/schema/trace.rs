@@ -22,7 +22,7 @@ const PROBES_MAX: usize = 100_000;
 /// arrays are longer.
 const TUPLE_FIELDS_MAX: usize = 64;
 
-/// Returns the shape of `T`, and warns if part of it could not be traced.
+/// Returns the shape of `T`. What follows a tuple's field that rejects all made-up values is unknown.
 pub(super) fn trace<T: DeserializeOwned>() -> Shape {
     let mut tracer = Tracer {
         probe: probe::<T>,
@@ -30,7 +30,6 @@ pub(super) fn trace<T: DeserializeOwned>() -> Shape {
         probes: 0,
         numbers: BTreeMap::new(),
         queue: Vec::new(),
-        is_incomplete: false,
     };
     let root = tracer.find(&[], None);
     tracer.number(root, Vec::new());
@@ -39,12 +38,6 @@ pub(super) fn trace<T: DeserializeOwned>() -> Shape {
         nodes.push(tracer.node(seen, &route));
     }
     let name = type_name::<T>().to_owned();
-    if tracer.is_incomplete {
-        tracing::warn!(
-            "part of `{name}` cannot be traced, so a change there goes unnoticed; use a struct \
-             in place of a tuple whose fields validate their content"
-        );
-    }
     Shape { name, nodes }
 }
 
@@ -56,7 +49,6 @@ struct Tracer {
     numbers: BTreeMap<Seen, usize>,
     /// Each node, and the way to it.
     queue: Vec<(Seen, Vec<Step>)>,
-    is_incomplete: bool,
 }
 
 impl Tracer {
@@ -76,10 +68,7 @@ impl Tracer {
     fn number(&mut self, found: Found, route: Vec<Step>) -> usize {
         let seen = match found {
             Found::Node(seen) => seen,
-            _ => {
-                self.is_incomplete = true;
-                Seen::leaf(Kind::Unknown, "")
-            }
+            _ => Seen::leaf(Kind::Unknown, ""),
         };
         if let Some(number) = seen.visitor.and(self.numbers.get(&seen)) {
             return *number;

@@ -6,7 +6,11 @@ use aqueduct_rpc::msg::{IdemKey, Sequencer};
 
 /// A session that is opened on demand, and again after it has expired.
 #[derive(Debug, Default)]
-pub struct ClientSession(tokio::sync::Mutex<Option<Arc<Mutex<Sequencer>>>>);
+pub struct ClientSession {
+    current: Mutex<Option<Arc<Mutex<Sequencer>>>>,
+    /// Lets concurrent commands share the session that the first one opens.
+    opening: tokio::sync::Mutex<()>,
+}
 
 /// A command's sequence number. Dropping the ticket lets the replicas forget the response.
 #[derive(Debug)]
@@ -17,6 +21,11 @@ pub struct Ticket {
 }
 
 impl ClientSession {
+    /// Numbers a command, if there is a session.
+    pub fn try_ticket(&self) -> Option<Ticket> {
+        lock(&self.current).clone().map(Ticket::new)
+    }
+
     /// Numbers a command. Without a session, it first awaits `open` for the ID of a new one.
     ///
     /// # Errors
@@ -28,22 +37,28 @@ impl ClientSession {
         &self,
         open: impl Future<Output = Result<u128, E>>,
     ) -> Result<Ticket, E> {
-        let mut current = self.0.lock().await;
-        let session = match &*current {
-            Some(session) => session.clone(),
-            None => Arc::new(Mutex::new(Sequencer::new(open.await?))),
-        };
-        let key = lock(current.insert(session.clone())).next_key();
-        Ok(Ticket { session, key })
+        if let Some(ticket) = self.try_ticket() {
+            return Ok(ticket);
+        }
+        let _turn = self.opening.lock().await;
+        if let Some(ticket) = self.try_ticket() {
+            return Ok(ticket);
+        }
+        let session = Arc::new(Mutex::new(Sequencer::new(open.await?)));
+        *lock(&self.current) = Some(session.clone());
+        Ok(Ticket::new(session))
     }
 
     /// Forgets the session of this ticket, unless another has replaced it.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    pub async fn on_expired(&self, ticket: Ticket) {
-        let mut current = self.0.lock().await;
-        current.take_if(|current| Arc::ptr_eq(current, &ticket.session));
+    pub fn on_expired(&self, ticket: Ticket) {
+        lock(&self.current).take_if(|current| Arc::ptr_eq(current, &ticket.session));
+    }
+}
+
+impl Ticket {
+    fn new(session: Arc<Mutex<Sequencer>>) -> Self {
+        let key = lock(&session).next_key();
+        Ticket { session, key }
     }
 }
 
@@ -53,6 +68,6 @@ impl Drop for Ticket {
     }
 }
 
-fn lock(session: &Mutex<Sequencer>) -> MutexGuard<'_, Sequencer> {
-    session.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -293,7 +293,8 @@ fn random_restores_destroy_no_acknowledged_write() {
 fn sessions_reveal_lost_writes_without_branches() {
     let replica = |nonces: &[u64]| {
         let writes = nonces.iter().copied().map(Write::Open).collect();
-        Replica::<Journal>::restore(State::default(), writes, u64::MAX, 0).unwrap()
+        Replica::<Journal>::restore(State::default(), writes, u64::MAX, 0, Default::default())
+            .unwrap()
     };
     let overlap = |source| replica(&[1, 2]).overlap(replica(source).state());
     assert_eq!(overlap(&[1, 2, 3]), Overlap::Unknown);

@@ -109,36 +109,76 @@ fn members_on_ipv4_and_ipv6_reach_each_other() {
     });
 }
 
-/// Collects the targets of warnings and errors.
-struct Complaints(Arc<Mutex<Vec<&'static str>>>);
+/// Collects the target and the fields of warnings and errors.
+#[derive(Clone, Default)]
+struct Complaints(Arc<Mutex<Vec<String>>>);
+
+impl Complaints {
+    fn of_this_process() -> Self {
+        let complaints = Complaints::default();
+        let layer = (complaints.clone()).with_filter(tracing::level_filters::LevelFilter::WARN);
+        tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer))
+            .unwrap();
+        complaints
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let mut lines = self.0.lock().unwrap().clone();
+        // A busy host adds a warning about its slow disk.
+        lines.retain(|it| it.starts_with("openraft") || it.starts_with("aqueduct_raft::net"));
+        lines
+    }
+}
 
 impl<S: Subscriber> Layer<S> for Complaints {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         if *event.metadata().level() <= Level::WARN {
-            self.0.lock().unwrap().push(event.metadata().target());
+            let mut line = format!("{}:", event.metadata().target());
+            event.record(
+                &mut |_: &tracing::field::Field, value: &dyn std::fmt::Debug| {
+                    line += &format!(" {value:?}");
+                },
+            );
+            self.0.lock().unwrap().push(line);
         }
     }
 }
 
 #[test]
+fn members_that_start_one_after_another_log_no_warning() {
+    isolated(async {
+        let complaints = Complaints::of_this_process();
+        let (parent, members) = (tempdir().unwrap(), addresses(3));
+        let mut nodes = Vec::new();
+        for id in 1..=3 {
+            let node = RaftNode::<Tally>::start(config(id, &members, parent.path())).await;
+            nodes.push(node.unwrap());
+            sleep(Duration::from_millis(100)).await;
+        }
+        for node in &nodes {
+            node.submit(&1).await.unwrap();
+        }
+        assert_eq!(complaints.lines(), [""; 0]);
+    });
+}
+
+#[test]
 fn a_member_that_is_down_costs_one_log_line() {
     isolated(async {
-        let lines = Arc::new(Mutex::new(Vec::new()));
-        let complaints =
-            Complaints(lines.clone()).with_filter(tracing::level_filters::LevelFilter::WARN);
-        tracing::subscriber::set_global_default(tracing_subscriber::registry().with(complaints))
-            .unwrap();
+        let complaints = Complaints::of_this_process();
         let (parent, members) = (tempdir().unwrap(), addresses(2));
         let node = RaftNode::<Tally>::start(config(1, &members[..1], parent.path())).await;
         let node = node.unwrap();
         node.submit(&1).await.unwrap();
         node.add_learner(2, &members[1].1).await.unwrap();
-        until(|| node.status().unwrap().problems.contains_key(&2)).await;
+        until(|| !complaints.lines().is_empty()).await;
         sleep(Duration::from_secs(1)).await;
-        let mut lines = lines.lock().unwrap().clone();
-        // A busy host adds a warning about its slow disk.
-        lines.retain(|it| it.starts_with("openraft") || it.starts_with("aqueduct_raft::net"));
-        assert_eq!(lines, ["aqueduct_raft::net::connection"]);
+        assert!(node.status().unwrap().problems.contains_key(&2));
+        let lines = complaints.lines();
+        assert!(
+            matches!(&lines[..], [only] if only.contains("cannot connect")),
+            "{lines:?}"
+        );
     });
 }
 

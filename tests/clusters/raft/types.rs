@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 use std::net::UdpSocket;
 use std::path::Path;
 
-use aqueduct_raft::{NodeConfig, NodeError, RaftNode, StateMachine};
+use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError, StateMachine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -145,5 +145,54 @@ fn members_with_different_types_do_not_replicate() {
         until(|| fitting.status().unwrap().applied_index >= applied).await;
         assert_eq!(fitting.read_local(&()).await, Ok(-29));
         assert_eq!(other.status().unwrap().applied_index, 0);
+    });
+}
+
+#[test]
+fn a_new_variant_is_refused_while_a_member_lacks_it() {
+    run(async {
+        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(2));
+        let config = |id: u64| super::upgrades::config(id, &members[..id as usize], parent.path());
+        let leader = RaftNode::<Account<Appended>>::start(config(1))
+            .await
+            .unwrap();
+        let old = RaftNode::<Account<First>>::start(config(2)).await.unwrap();
+        leader.submit(&Appended::Add(100)).await.unwrap();
+        leader.add_learner(2, &members[1].1).await.unwrap();
+        assert_eq!(old.read(&()).await, Ok(100));
+        let refund = Appended::Refund(5);
+        for result in [leader.submit(&refund).await, leader.write(&refund).await] {
+            let is_refused =
+                matches!(&result, Err(RequestError::NotUpgraded(why)) if why.contains("node 2"));
+            assert!(is_refused, "{result:?}");
+        }
+        leader.submit(&Appended::Withdraw(30)).await.unwrap();
+        assert_eq!(old.read(&()).await, Ok(70));
+
+        old.shutdown().await.unwrap();
+        let new = RaftNode::<Account<Appended>>::start(config(2))
+            .await
+            .unwrap();
+        super::upgrades::once_upgraded(|| new.submit(&refund)).await;
+        assert_eq!(new.read(&()).await, Ok(75));
+    });
+}
+
+#[test]
+fn a_new_variant_is_not_forwarded_to_a_leader_that_lacks_it() {
+    run(async {
+        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(2));
+        let config = |id: u64| super::upgrades::config(id, &members[..id as usize], parent.path());
+        let leader = RaftNode::<Account<First>>::start(config(1)).await.unwrap();
+        let new = RaftNode::<Account<Appended>>::start(config(2))
+            .await
+            .unwrap();
+        leader.submit(&First::Deposit(1)).await.unwrap();
+        leader.add_learner(2, &members[1].1).await.unwrap();
+        let result = new.submit(&Appended::Refund(5)).await;
+        assert!(
+            matches!(result, Err(RequestError::NotUpgraded(_))),
+            "{result:?}"
+        );
     });
 }

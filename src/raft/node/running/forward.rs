@@ -1,19 +1,22 @@
 //! Brings a write or a read to the leader, wherever that is, and repeats it until it is served.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::msg::{Codec, Postcard, RpcError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::Running;
 use super::requests::{Forms, Served, Written};
 use crate::local::Leader;
-use crate::net::Errand;
+use crate::net::{Errand, Link};
 use crate::node::entry::{Operation, Outcome, Payload, Stage};
 use crate::node::error::RequestError;
-use crate::node::protocol::{PROPOSE, READ_INDEX, Reply};
+use crate::node::protocol::{PROPOSE, READ_INDEX, Reply, WINDOW_FULL};
+use crate::node::window::AttemptError;
+use crate::sessions::Ticket;
 
 /// What the attempts of one request have found.
 #[derive(Default)]
@@ -26,9 +29,9 @@ struct Found {
 }
 
 impl Running {
-    pub(in crate::node) fn submit(&self, forms: Forms) -> Served<'_, Written> {
+    pub(in crate::node) fn submit<'a>(self: &'a Arc<Self>, forms: Forms) -> Served<'a, Written> {
         self.runtime.enter(async move {
-            let (opening, attempts) = (Attempts::default(), Attempts::default());
+            let (opening, attempts) = (Arc::<Attempts>::default(), Attempts::default());
             let submitting = self.submit_in_session(forms, &opening, &attempts);
             let result = timeout(self.config.timeout, submitting).await;
             let (opening, mut found) = (opening.lock().why.take(), attempts.lock());
@@ -48,13 +51,13 @@ impl Running {
     }
 
     async fn submit_in_session(
-        &self,
+        self: &Arc<Self>,
         mut forms: Forms,
-        opening: &Attempts,
+        opening: &Arc<Attempts>,
         attempts: &Attempts,
     ) -> Result<Written, RequestError> {
         loop {
-            let ticket = self.session.ticket(self.open_session(opening)).await?;
+            let ticket = self.ticket(opening).await?;
             let key = Some((ticket.key.client, ticket.key.seq, ticket.key.ack_below));
             loop {
                 let command = Operation::Command(forms.command(key));
@@ -64,11 +67,23 @@ impl Running {
                     _ => break,
                 }
             }
-            self.session.on_expired(ticket).await;
+            self.session.on_expired(ticket);
             if attempts.lock().maybe_applied {
                 return Err(RequestError::Unknown("its session has expired".into()));
             }
         }
+    }
+
+    /// Numbers a command. A task opens the session, because other calls wait for that, and this call's
+    /// future need not be polled.
+    async fn ticket(self: &Arc<Self>, attempts: &Arc<Attempts>) -> Result<Ticket, RequestError> {
+        if let Some(ticket) = self.session.try_ticket() {
+            return Ok(ticket);
+        }
+        let (this, attempts, mut task) = (self.clone(), attempts.clone(), JoinSet::new());
+        task.spawn(async move { this.session.ticket(this.open_session(&attempts)).await });
+        let opened = task.join_next().await.and_then(Result::ok);
+        opened.unwrap_or_else(|| Err(self.leading.why_stopped()))
     }
 
     async fn open_session(&self, attempts: &Attempts) -> Result<u128, RequestError> {
@@ -85,19 +100,40 @@ impl Running {
         operation: Operation,
         attempts: &Attempts,
     ) -> Result<Outcome, RequestError> {
-        let here = || self.leading.propose(Payload::V1(operation.clone()));
-        self.at_leader((Errand::Write, PROPOSE, &operation), here, attempts)
-            .await
+        let payload = &Payload::V1(operation.clone());
+        let here = || async {
+            let permit = self.leading.admit(payload).await?;
+            attempts
+                .make(async { Ok(self.leading.commit(payload.clone(), permit).await?) })
+                .await
+        };
+        let operation = &operation;
+        let there = |leader: Leader| async move {
+            let _permit = self.forwarding.enter(payload, async { Ok(()) }).await?;
+            let link = self.link(&leader, Errand::Write).await?;
+            self.leading
+                .program
+                .check_readers(payload, |id| id == leader.id)?;
+            attempts.make(call(link, &leader, PROPOSE, operation)).await
+        };
+        self.at_leader(here, there, attempts).await
     }
 
     /// Waits until this node's state includes every write that has completed, and has reached `needs`.
     pub(super) async fn catch_up(&self, needs: Stage) -> Result<(), RequestError> {
         let attempts = Attempts::default();
         let catching_up = async {
-            let here = || self.leading.read_index(needs);
-            let index = self
-                .at_leader((Errand::Read, READ_INDEX, &needs), here, &attempts)
-                .await?;
+            let here = || async { Ok(self.leading.read_index(needs).await?) };
+            let there = |leader: Leader| async move {
+                call(
+                    self.link(&leader, Errand::Read).await?,
+                    &leader,
+                    READ_INDEX,
+                    &needs,
+                )
+                .await
+            };
+            let index = self.at_leader(here, there, &attempts).await?;
             attempts.lock().why = Some("this node has not caught up".into());
             self.leading.local.wait_applied(index).await;
             self.leading.check_running()
@@ -111,66 +147,75 @@ impl Running {
         })
     }
 
-    /// Serves a request with `here` while this node leads, and otherwise calls the leader.
-    async fn at_leader<T: DeserializeOwned, F: Future<Output = Result<T, RequestError>>>(
+    /// Serves a request with `here` while this node leads, and otherwise with `there`.
+    async fn at_leader<T, Here, There>(
         &self,
-        call: (Errand, u16, &impl Serialize),
-        here: impl Fn() -> F,
+        here: impl Fn() -> Here,
+        there: impl Fn(Leader) -> There,
         attempts: &Attempts,
-    ) -> Result<T, RequestError> {
+    ) -> Result<T, RequestError>
+    where
+        Here: Future<Output = Result<T, AttemptError>>,
+        There: Future<Output = Result<T, AttemptError>>,
+    {
         let attempt = || async {
             let result = match self.leading.check_leading() {
-                Ok(()) => attempts.make(here()).await,
-                Err(RequestError::NotLeader(leader)) => self.forward(leader, call, attempts).await,
-                Err(error) => Err(error),
+                Ok(()) => here().await,
+                Err(RequestError::NotLeader(leader)) => there(leader).await,
+                Err(error) => Err(error.into()),
             };
             match result {
-                Err(RequestError::Unavailable(why) | RequestError::Unknown(why)) => {
+                Err(AttemptError::Other(
+                    RequestError::Unavailable(why) | RequestError::Unknown(why),
+                )) => {
                     attempts.lock().why = Some(why);
                     None
                 }
-                Err(RequestError::NotLeader(_)) => None,
-                result => Some(result),
+                Err(AttemptError::Other(RequestError::NotLeader(_))) => None,
+                result => Some(result.map_err(RequestError::from)),
             }
         };
         let served = self.leading.local.until_served(attempt).await;
         served.unwrap_or_else(|| Err(self.leading.why_stopped()))
     }
 
-    async fn forward<T: DeserializeOwned>(
-        &self,
-        leader: Leader,
-        (errand, method, request): (Errand, u16, &impl Serialize),
-        attempts: &Attempts,
-    ) -> Result<T, RequestError> {
-        let id = leader.id;
-        let failed = |why: &dyn ToString| format!("the leader, node {id}: {}", why.to_string());
-        let link = self.leading.local.link(&leader, errand).await;
-        let link = link.map_err(|why| RequestError::Unavailable(failed(&why)))?;
-        let body = Postcard
-            .encode_unchecked(request)
-            .map_err(RequestError::invalid)?;
-        let calling = async {
-            let response = link.call(method, body).await.map_err(|error| match error {
-                error if error.maybe_executed() => RequestError::Unknown(failed(&error)),
-                error => RequestError::Unavailable(failed(&error)),
-            })?;
-            let reply = Postcard.decode::<Reply<T>>(&response);
-            Ok(reply.map_err(|it| RequestError::Unknown(failed(&it)))??)
-        };
-        attempts.make(calling).await
+    async fn link(&self, leader: &Leader, errand: Errand) -> Result<Link, RequestError> {
+        let link = self.leading.local.link(leader, errand).await;
+        link.map_err(|why| RequestError::Unavailable(failed(leader, why)))
     }
+}
+
+async fn call<T: DeserializeOwned>(
+    link: Link,
+    leader: &Leader,
+    method: u16,
+    request: &impl Serialize,
+) -> Result<T, AttemptError> {
+    let body = Postcard.encode_unchecked(request).map_err(RequestError::invalid)?;
+    let response = link.call(method, body).await.map_err(|error| match error {
+        RpcError::Remote(status) if status.code == WINDOW_FULL => AttemptError::WindowFull,
+        error if error.maybe_executed() => RequestError::Unknown(failed(leader, error)).into(),
+        error => RequestError::Unavailable(failed(leader, error)).into(),
+    })?;
+    let reply = Postcard.decode::<Reply<T>>(&response);
+    let reply = reply.map_err(|it| RequestError::Unknown(failed(leader, it)))?;
+    Ok(reply.map_err(RequestError::from)?)
+}
+
+fn failed(leader: &Leader, why: impl std::fmt::Display) -> String {
+    format!("the leader, node {}: {why}", leader.id)
 }
 
 impl Attempts {
     /// Runs an attempt. If it is cancelled, it may have taken effect.
     async fn make<T>(
         &self,
-        attempt: impl Future<Output = Result<T, RequestError>>,
-    ) -> Result<T, RequestError> {
+        attempt: impl Future<Output = Result<T, AttemptError>>,
+    ) -> Result<T, AttemptError> {
         let before = std::mem::replace(&mut self.lock().maybe_applied, true);
         let result = attempt.await;
-        self.lock().maybe_applied = before || result.as_ref().is_err_and(|it| it.maybe_applied());
+        self.lock().maybe_applied =
+            before || matches!(&result, Err(AttemptError::Other(it)) if it.maybe_applied());
         result
     }
 

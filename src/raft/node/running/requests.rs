@@ -5,7 +5,6 @@ use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use tokio::sync::MappedMutexGuard;
 use tokio::time::{sleep, timeout};
 
 use super::Running;
@@ -15,7 +14,7 @@ use crate::node::backup::Backup;
 use crate::node::entry::{Command, Outcome, Stage};
 use crate::node::error::RequestError;
 use crate::node::runtime::Boxed;
-use crate::node::state::State;
+use crate::node::store::StateGuard;
 
 pub(super) type Served<'a, T> = Boxed<'a, Result<T, RequestError>>;
 
@@ -126,15 +125,12 @@ impl Running {
     }
 
     /// Locks the state once it includes every write that has completed, and has at least this version.
-    pub(in crate::node) fn current_state(
-        &self,
-        version: usize,
-    ) -> Served<'_, MappedMutexGuard<'_, State>> {
+    pub(in crate::node) fn current_state(&self, version: usize) -> Served<'_, StateGuard> {
         self.runtime
             .enter(self.state_after(self.catch_up(Stage::with_version(version))))
     }
 
-    pub(in crate::node) fn local_state(&self) -> Served<'_, MappedMutexGuard<'_, State>> {
+    pub(in crate::node) fn local_state(&self) -> Served<'_, StateGuard> {
         self.runtime.enter(self.state_after(async {
             self.leading.check_running()?;
             let checked = self.leading.local.check_local_read();
@@ -146,7 +142,7 @@ impl Running {
     async fn state_after(
         &self,
         check: impl Future<Output = Result<(), RequestError>>,
-    ) -> Result<MappedMutexGuard<'_, State>, RequestError> {
+    ) -> Result<StateGuard, RequestError> {
         let deadline = sleep(self.config.timeout);
         check.await?;
         tokio::select! {

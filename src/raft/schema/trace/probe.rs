@@ -4,6 +4,7 @@ use std::any::type_name;
 use std::cell::OnceCell;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::mem::discriminant;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde::de::value::{Error, StrDeserializer, U32Deserializer, U64Deserializer};
 use serde::de::{
@@ -12,7 +13,7 @@ use serde::de::{
 };
 
 use crate::schema::sample::{Sampler, stop};
-use crate::schema::shape::Kind;
+use crate::schema::shape::{Kind, SEQUENCE, SET};
 
 type Names = &'static [&'static str];
 
@@ -84,11 +85,13 @@ impl Seen {
 
 pub(super) fn probe<T: DeserializeOwned>(route: &[Step], sampler: &Sampler) -> Found {
     let found = &OnceCell::new();
-    let _ = T::deserialize(Probe {
+    let probe = Probe {
         route,
         sampler,
         found,
-    });
+    };
+    // Every probe ends with an error, which a type need not expect.
+    let _ = catch_unwind(AssertUnwindSafe(|| T::deserialize(probe)));
     found.get().copied().unwrap_or(Found::Nothing)
 }
 
@@ -175,7 +178,13 @@ impl<'de> Deserializer<'de> for Probe<'_> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.record(Seen::of::<V>(Kind::List, "Vec", 1), visitor)
+        // serde reads a set like any other sequence, so only the name of its type tells.
+        let path = type_name::<V::Value>()
+            .split('<')
+            .next()
+            .unwrap_or_default();
+        let name = if path.ends_with("Set") { SET } else { SEQUENCE };
+        self.record(Seen::of::<V>(Kind::List, name, 1), visitor)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {

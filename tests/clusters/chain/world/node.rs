@@ -133,7 +133,13 @@ impl Node {
     pub(super) fn restart(&mut self) -> Option<()> {
         (self.replica.is_none() && self.refusal.is_none()).then(|| {
             let disk = self.disk.clone();
-            let replica = Replica::restore(disk.state, disk.writes, disk.committed, RETAINED_BYTES);
+            let replica = Replica::restore(
+                disk.state,
+                disk.writes,
+                disk.committed,
+                RETAINED_BYTES,
+                Default::default(),
+            );
             (self.replica, self.lease) = (Some(replica.unwrap()), u64::MAX);
             self.watchdog = Watchdog::new(LEASE);
         })

@@ -54,7 +54,10 @@ pub(super) struct Trapped(Journal);
 
 impl Serialize for Trapped {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        pass(Step::Encode);
+        // A checksum serializes the state too.
+        if !std::any::type_name::<S>().contains("::audit::") {
+            pass(Step::Encode);
+        }
         self.0.serialize(serializer)
     }
 }
