@@ -267,7 +267,7 @@ impl<S: StateMachine> RaftNode<S> {
 
     /// Changes a member's address. Restart that member at the new address, and then call this on
     /// the leader. In the other order, the member gets no entries until it has moved, and a leader
-    /// hands over to another voter.
+    /// first hands over, and fails with [`RequestError::NotLeader`].
     ///
     /// Move one node at a time. A cluster cannot follow a majority that moves at once, so use host
     /// names if that can happen.

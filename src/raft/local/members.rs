@@ -200,13 +200,15 @@ impl<C: BasicTypes> LocalNode<C> {
                 )));
             }
         }
-        let change = ChangeMembers::SetNodes([(id, BasicNode { addr })].into());
-        self.change(permit, change).await?;
-        // The followers and their clients can no longer reach a leader that has yet to move.
+        // The followers and their clients could no longer reach a leader that has yet to move. So its
+        // successor must make the change.
         if id == self.id && !has_moved && self.check_leader_removal(timeout).await.is_ok() {
             self.hand_over().await;
+            self.check_leading()?;
+            return Err(Unserved::NotLeader(None));
         }
-        Ok(())
+        let change = ChangeMembers::SetNodes([(id, BasicNode { addr })].into());
+        self.change(permit, change).await
     }
 
     async fn change_voters(

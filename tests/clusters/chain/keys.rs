@@ -151,7 +151,7 @@ fn only_the_key_of_the_predecessor_replicates() {
             ..Hello::default()
         };
         let client = keys.connect(0, &replicas[1].1, hello).await;
-        const LINK: u16 = 5;
+        const LINK: u16 = 6;
         let error = client
             .call(LINK, body.into())
             .await

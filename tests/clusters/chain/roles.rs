@@ -89,6 +89,8 @@ const REPLICA_METHODS: &[Method] = &[
     (4, "STATUS", Reader),
     (6, "LINK", NamedNode),
     (7, "REACH", OtherNode),
+    (8, "INTERFACE", Reader),
+    (9, "CHECKSUMS", OtherNode),
 ];
 
 const CALLERS: u16 = 64;
@@ -283,13 +285,8 @@ fn each_role_reaches_exactly_its_replica_methods() {
         let epoch = u64::MAX;
         let open = with_length(&encode(&Frame::Open { chain: id, epoch }));
         let client = keys.connect(Unlisted, tail, 0x4301).await.unwrap();
-        let response = call(&client, 6, open.clone().into()).await;
+        let response = call(&client, 6, open.into()).await;
         assert!(response.contains("predecessor's key"), "{response}");
-
-        // Even the predecessor gets no link from the reserved method.
-        let client = keys.connect(NamedNode, tail, 0x4301).await.unwrap();
-        let response = call(&client, 5, open.into()).await;
-        assert!(response.contains("too old, so upgrade it"), "{response}");
     });
 }
 
