@@ -44,11 +44,11 @@ fn main() {
         [] => Kind::value_variants(),
         kinds => kinds,
     };
-    println!("Each cell has the mean, the value that nine paths in ten reach, and the worst.");
+    println!("Each measure has the mean, the value that nine paths in ten reach, and the worst.");
     println!(
-        "| Kind | Goodput | Fairness | Neighbors | p95 queue, ms | Waste, % | ACKs, % | Time over floor |"
+        "| Kind | Goodput | Fairness | Neighbors | p95 queue, ms | Waste, % | ACKs, % | Time over floor | Failed connects |"
     );
-    println!("|---|--:|--:|--:|--:|--:|--:|--:|");
+    println!("|---|--:|--:|--:|--:|--:|--:|--:|--:|");
     for kind in kinds {
         let scores = score_all(*kind, &arguments);
         let values = |measure: fn(&Score) -> f64| scores.iter().map(measure);
@@ -69,7 +69,8 @@ fn main() {
         let times: Option<Vec<_>> = scores.iter().map(|it| it.time).collect();
         let time = times.map(|it| show((2, Summary::of_cost(it.into_iter()))));
         let (cells, time) = (cells.map(show).join(" | "), time.unwrap_or_default());
-        println!("| {kind:?} | {cells} | {time} |");
+        let failed: usize = scores.iter().map(|it| it.failed_connects).sum();
+        println!("| {kind:?} | {cells} | {time} | {failed} |");
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use aqueduct_proto::config::Config;
 use aqueduct_proto::congestion::Congestion;
 use aqueduct_proto::time::Time;
-use aqueduct_sim::{Bottleneck, BottleneckId, ConnectionKey, HostId, Link, Sim};
+use aqueduct_sim::{Bottleneck, BottleneckId, ConnectionKey, HostId, Link, Report, Sim};
 
 use crate::apps::{Sink, Source};
 use crate::capacity::Capacity;
@@ -107,6 +107,8 @@ pub struct Score {
     pub waste: f64,
     /// The number of packets that overflowed the queue.
     pub overflowed: u64,
+    /// The number of scored streams whose connect failed. The other measures leave them out.
+    pub failed_connects: usize,
 }
 
 /// A flow that has started.
@@ -123,6 +125,13 @@ impl Running {
     fn sent(&self, sim: &Sim) -> [u64; 2] {
         let links = [0, 1].map(|from| sim.link_stats(self.hosts[from], self.hosts[1 - from]));
         links.map(|it| it.entered_bytes + it.entered * HEADER_BYTES)
+    }
+
+    /// Returns the number of streams whose connect has not failed.
+    fn streams(&self, sim: &Sim) -> usize {
+        let has_failed = |it: &Report| it.opened_at.is_none() && it.closed_at.is_some();
+        let reports = self.keys.iter().map(|key| sim.report(*key));
+        reports.filter(|it| !has_failed(it)).count()
     }
 
     fn read(&self, sim: &Sim) -> u64 {
@@ -150,7 +159,10 @@ impl Scenario {
         let start = |flow| self.start(&mut sim, &links, flow, controller);
         let mut flows: Vec<_> = self.flows.iter().map(start).collect();
         if let Load::Bulk { warm_up, .. } = self.load {
-            sim.run_until(TRANSFER_MAX, |sim| flows.iter().all(|it| it.read(sim) > 0));
+            let has_begun = |it: &Running, sim: &Sim| it.read(sim) > 0 || it.streams(sim) == 0;
+            sim.run_until(TRANSFER_MAX, |sim| {
+                flows.iter().all(|it| has_begun(it, sim))
+            });
             sim.run_for(warm_up);
         }
         sim.reset_queue_meter(queue);
@@ -161,9 +173,10 @@ impl Scenario {
         let began = sim.now();
         match self.load {
             Load::Bulk { measured, .. } => sim.run_for(measured),
-            Load::Transfers { count, bytes } => {
+            Load::Transfers { bytes, .. } => {
                 let is_done = |sim: &Sim| {
-                    (flows.iter().filter(|it| it.is_scored)).all(|it| it.read(sim) == count * bytes)
+                    let mut scored = flows.iter().filter(|it| it.is_scored);
+                    scored.all(|it| it.read(sim) == it.streams(sim) as u64 * bytes)
                 };
                 while !is_done(&sim) && sim.now() - began < TRANSFER_MAX {
                     sim.run_for(Duration::from_millis(1));
@@ -221,10 +234,11 @@ impl Scenario {
     fn score(&self, sim: &Sim, queue: BottleneckId, flows: &[Running], began: Time) -> Score {
         let useful = PAYLOAD * (1.0 - self.loss);
         let until = |at: Time| self.capacity.bits_until(at - Time::ZERO) / 8.0 * useful;
-        let streams: usize = flows.iter().map(|it| it.keys.len()).sum();
-        let share = (until(sim.now()) - until(began)) / streams as f64;
-        let measured =
-            |it: &Running| (it.read(sim) - it.read_in_warm_up) as f64 / it.keys.len() as f64;
+        let streams: usize = flows.iter().map(|it| it.streams(sim)).sum();
+        let share = (until(sim.now()) - until(began)) / streams.max(1) as f64;
+        let measured = |it: &Running| {
+            (it.read(sim) - it.read_in_warm_up) as f64 / it.streams(sim).max(1) as f64
+        };
         let scored = || flows.iter().filter(|it| it.is_scored);
         let mean = flows.iter().map(measured).sum::<f64>() / flows.len() as f64;
         let sent = |it: &Running| {
@@ -261,6 +275,7 @@ impl Scenario {
             delay: sim.queue_meter(queue).delay_percentile(0.95),
             waste: (1.0 - needed / scored().map(sent).sum::<u64>() as f64).max(0.0),
             overflowed: sim.bottleneck_stats(queue).overflowed,
+            failed_connects: scored().map(|it| it.keys.len() - it.streams(sim)).sum(),
         }
     }
 }
