@@ -114,14 +114,17 @@ fn queue_of_another_flow_does_not_starve_the_feed() {
     );
 }
 
+/// A run of lucky RTT samples can still cause a rare pause.
 #[test]
 fn jitter_is_not_taken_for_a_queue() {
-    let link = Link::new().delay(ms(40)).jitter(ms(60));
-    let mut pair = Pair::new(1, link.rate_bits(1_000_000));
-    let arrivals = start_feed(&mut pair, 275);
-    pair.sim.run_for(secs(5));
-    let (_, count) = watch(&mut pair, &arrivals, secs(30));
-    assert!(count > 1_470, "{count} of 1,500");
+    for (seed, jitter) in seeds(1, 4).flat_map(|seed| [(seed, 60), (seed, 150)]) {
+        let link = Link::new().delay(ms(40)).jitter(ms(jitter));
+        let mut pair = Pair::new(seed, link.rate_bits(1_000_000));
+        let arrivals = start_feed(&mut pair, 275);
+        pair.sim.run_for(secs(5));
+        let (_, count) = watch(&mut pair, &arrivals, secs(60));
+        assert!(count > 2_970, "seed {seed}, {jitter} ms: {count} of 3,000");
+    }
 }
 
 /// The outage begins in every phase of a pause, and takes the flight that the pause waits for.

@@ -63,7 +63,9 @@ impl Drain {
         if let Drain::Open { base } = self {
             // One lucky sample does not lower the base, nor does a mean that lags behind it.
             *base = flight.srtt.max(flight.latest_rtt).min(*base);
-            if flight.latest_rtt.saturating_sub(*base) > QUEUE_MIN.max(*base / 2) {
+            // Jitter raises single samples, and a queue raises their mean too.
+            let rtt = flight.latest_rtt.min(flight.srtt);
+            if rtt.saturating_sub(*base) > QUEUE_MIN.max(*base / 2) {
                 let last = flight.next.prev();
                 *self = Drain::Holding { last };
             }
