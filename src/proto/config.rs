@@ -324,8 +324,9 @@ impl Config {
     /// A client that waits for a response probes 1, 3 and 7 s after its request, so that the
     /// response finds a new NAT port. It stops doing so once two writes have gone without a
     /// response, or up to eight if the server has responded before. A response or a write shutdown
-    /// brings the early probes back. Until then, a response that meets a new port waits for the
-    /// next write or probe.
+    /// brings the early probes back, and so does starting to wait in a read. A read that has been
+    /// pending all along does not. Until then, a response that meets a new port waits for the next
+    /// write or probe.
     #[must_use]
     pub fn with_idle_probe(mut self, interval: Option<Duration>) -> Self {
         self.idle_probe = interval;

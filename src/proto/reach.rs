@@ -247,6 +247,11 @@ impl Reach {
         self.probes.idle.on_data_sent(has_received_data, is_fin);
     }
 
+    #[inline]
+    pub(crate) fn on_read_blocked(&mut self) {
+        self.probes.idle.on_read_blocked();
+    }
+
     pub(crate) fn on_datagram(&mut self, now: Time, is_sent: bool) {
         self.progress.used_at = now;
         self.progress.has_unacked_datagram |= is_sent;

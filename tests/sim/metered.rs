@@ -94,6 +94,30 @@ fn waiting_client_reveals_its_new_port_within_two_seconds() {
     }
 }
 
+/// The device reads only when it expects a response.
+#[test]
+fn request_after_readings_is_probed_once_the_device_waits_for_its_response() {
+    let mut pair = Pair::new(1, Link::new().delay(ms(40)));
+    pair.listen(|| |io: &mut Io<'_>| while let Ok(1..) = io.read(&mut [0; 1_000]) {});
+    let key = pair.connect(|_: &mut Io<'_>| ());
+    let read = |pair: &mut Pair| pair.sim.with(key, |io| io.read(&mut [0; 100]).ok());
+    pair.sim.run_for(secs(1));
+    for _ in 0..3 {
+        (0..4).for_each(|_| write(&mut pair, key, secs(10)));
+        let before = billed(&pair)[0];
+        (0..4).for_each(|_| write(&mut pair, key, secs(10)));
+        assert_eq!(billed(&pair)[0] - before, 2 * 4);
+
+        write(&mut pair, key, Duration::ZERO);
+        assert_eq!(read(&mut pair), Some(None));
+        pair.sim.run_for(ms(200));
+        pair.sim.rebind(pair.client);
+        let server = pair.peer(key);
+        write(&mut pair, server, secs(2));
+        assert_eq!(read(&mut pair), Some(Some(READING.len())));
+    }
+}
+
 #[test]
 fn udp_counters_equal_those_of_the_link() {
     for seed in seeds(1, 10) {

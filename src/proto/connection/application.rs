@@ -160,7 +160,10 @@ impl Connection {
     /// Returns the result of a read that has found no data.
     fn read_nothing(&mut self, why: NoData) -> Result<usize, ReadError> {
         match why {
-            NoData::Blocked => Err(ReadError::Blocked),
+            NoData::Blocked => {
+                self.reach.on_read_blocked();
+                Err(ReadError::Blocked)
+            }
             NoData::End => Ok(0),
             NoData::Truncated(cause) => {
                 let reason = cause.reason();

@@ -11,8 +11,9 @@
 //! | A [`feed`] has stopped | 1.25 s, once |
 //! | The last probe was not answered | 1 s, doubling up to four intervals |
 //!
-//! A write counts as a request only while the peer tends to respond. A sensor's readings would
-//! otherwise cost three probes each.
+//! A write counts as a request only while the peer tends to respond, or if the application then
+//! starts to wait for data. A sensor's readings would otherwise cost three probes each. If a read is
+//! pending all the time, nothing tells a request from the readings before it.
 
 use std::time::Duration;
 
@@ -56,6 +57,8 @@ pub(in crate::reach) struct IdleProbe {
     /// Whether data sent by this side is treated as a request that expects a response. This is true
     /// for the client, and for a server that sent data before it received any.
     is_requester: bool,
+    /// Whether a read has found nothing since data last arrived.
+    is_waiting: bool,
     feed: Feed,
 }
 
@@ -69,6 +72,7 @@ impl IdleProbe {
             since_request: None,
             credit: CREDIT_INITIAL,
             is_requester: is_client,
+            is_waiting: false,
             feed: Feed::default(),
         }
     }
@@ -131,8 +135,18 @@ impl IdleProbe {
         self.update_delay();
     }
 
+    /// Records a read that has found no data. The request before it may still be waiting to be sent.
+    #[inline]
+    pub(in crate::reach) fn on_read_blocked(&mut self) {
+        if !std::mem::replace(&mut self.is_waiting, true) && self.credit < CREDIT_INITIAL {
+            self.credit = CREDIT_INITIAL;
+            self.update_delay();
+        }
+    }
+
     #[inline]
     pub(in crate::reach) fn on_data_received(&mut self, now: Time) {
+        self.is_waiting = false;
         if self.since_request.take().is_some() {
             self.credit = CREDIT_MAX.min(self.credit + 1);
             self.feed.on_response(now);
