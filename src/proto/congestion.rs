@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use crate::time::Time;
 pub(crate) use crate::time::{HOST_DELAY, LOCAL_RTT};
-use crate::wire::PacketNumber;
+use crate::wire::{Clock, PacketNumber};
 
 pub use algorithm::Algorithm;
 pub use auto::Auto;
@@ -96,6 +96,15 @@ pub struct AckSample {
     pub rate: Option<RateSample>,
     /// Whether the window was full at any time since the newest acknowledged packet was sent.
     pub cwnd_limited: bool,
+}
+
+/// What an acknowledgement says about its time at the peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PeerTiming {
+    /// The peer's clock at the arrival of the newest acknowledged packet.
+    pub(crate) arrival: Option<Clock>,
+    /// How long the peer then held the acknowledgement.
+    pub(crate) delay: Duration,
 }
 
 /// A delivery rate sample, measured between sending a packet and receiving its acknowledgement

@@ -327,7 +327,7 @@ impl Handshake {
             peer,
             keys,
             cached_loss: cached.as_ref().and_then(|it| it.loss_for(peer.rtt)),
-            saved_window: cached.and_then(|it| it.window_for(cx.now, peer.rtt)),
+            saved_window: cached.and_then(|it| it.window_for(cx.now, &peer)),
         }));
     }
 

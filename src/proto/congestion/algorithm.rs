@@ -5,11 +5,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AckSample, Auto, Bbr, Congested, Congestion, Controller, Cubic, LostPacket, NewReno, Sent,
-    Setup,
+    AckSample, Auto, Bbr, Congested, Congestion, Controller, Cubic, LostPacket, NewReno,
+    PeerTiming, Sent, Setup,
 };
 use crate::time::Time;
-use crate::wire::Clock;
 
 /// The congestion controller of a connection.
 #[derive(Debug, Serialize, Deserialize)]
@@ -67,9 +66,9 @@ impl Algorithm {
 
     /// Like [`Controller::on_ack`], with the peer's timestamp if the ACK has one.
     #[inline(always)]
-    pub(crate) fn on_stamped_ack(&mut self, sample: &AckSample, arrival: Option<Clock>) {
+    pub(crate) fn on_stamped_ack(&mut self, sample: &AckSample, peer: PeerTiming) {
         match self {
-            Algorithm::Bbr(bbr) => bbr.on_stamped_ack(sample, arrival),
+            Algorithm::Bbr(bbr) => bbr.on_stamped_ack(sample, peer),
             _ => self.on_ack(sample),
         }
     }

@@ -37,6 +37,7 @@ impl Connection {
         Some(PathMetrics {
             peer: self.remote().ip().to_canonical(),
             local: None,
+            incarnation: self.peer_incarnation(),
             min_rtt: self.recovery.rtt().min_rtt()?,
             loss,
             window: (self.recovery.save_window(now)).filter(|_| self.phase == Phase::Closed),

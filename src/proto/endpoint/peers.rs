@@ -196,7 +196,7 @@ impl Peers {
     }
 
     /// Returns what a new connection may assume about its peer. A server knows the `incarnation`.
-    /// A saved window is given out only once.
+    /// A saved window is given out only once, and not for another process.
     pub(super) fn hint(
         &mut self,
         now: Time,
@@ -205,7 +205,9 @@ impl Peers {
     ) -> Option<(PathMetrics, Option<&SharedPeer>)> {
         let ip = ip.to_canonical();
         let window = (self.entries.get_mut(&Key::Hint(ip)))
-            .and_then(|it| it.metrics.as_mut()?.0.window.take());
+            .and_then(|it| it.metrics.as_mut())
+            .filter(|(it, _)| incarnation.is_none() || incarnation == it.incarnation)
+            .and_then(|(it, _)| it.window.take());
         let process = incarnation.and_then(|incarnation| {
             let first = Key::Process { ip, incarnation, namespace: None, key: None };
             let (key, entry) = self.entries.range(first..).next()?;

@@ -3,12 +3,13 @@
 //!
 //! Both sides start with the cached loss rate, weighted as at most 64 packets. It decides whether the
 //! first packets are protected by redundancy. One connection also takes the window of the last one
-//! that has closed. They ignore both if the handshake's RTT differs by more than a factor of two, or
-//! if the local address has changed.
+//! that has closed, if its peer is the same process. They ignore both if the handshake's RTT differs
+//! by more than a factor of two, or if the local address has changed.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::Parameters;
 use crate::config::Config;
 use crate::congestion::SavedWindow;
 use crate::fec::{RTT_MIN, repair_packets};
@@ -21,6 +22,8 @@ pub(crate) struct PathMetrics {
     pub(crate) peer: IpAddr,
     /// The local address, if the driver knows it.
     pub local: Option<IpAddr>,
+    /// The process that was measured. Another at the same address may be on another link.
+    pub(crate) incarnation: Option<u64>,
     pub(crate) min_rtt: Duration,
     pub(crate) loss: LossCounts,
     pub(crate) window: Option<SavedWindow>,
@@ -84,9 +87,11 @@ impl CachedPath {
         (self.is_lossy && is_same_path).then_some(self.metrics.loss)
     }
 
-    /// Returns the saved window, if the handshake's RTT shows the same path without a queue.
-    pub(super) fn window_for(&self, now: Time, rtt: Option<Duration>) -> Option<SavedWindow> {
-        let rtt = rtt.filter(|it| self.metrics.matches_rtt(*it))?;
+    /// Returns the saved window, if the handshake shows the same process, and the same path without a
+    /// queue.
+    pub(super) fn window_for(&self, now: Time, peer: &Parameters) -> Option<SavedWindow> {
+        let is_same_process = peer.incarnation? == self.metrics.incarnation?;
+        let rtt = (peer.rtt).filter(|it| is_same_process && self.metrics.matches_rtt(*it))?;
         (self.metrics.window).filter(|it| it.suits(now, rtt, self.metrics.min_rtt))
     }
 }

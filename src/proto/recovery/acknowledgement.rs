@@ -11,10 +11,11 @@ use super::Recovery;
 use super::control::AckSummary;
 use super::detection::drop_stale_mtu_probe;
 use super::ecn::EcnReport;
+use super::pto::STEADY_ACK_DELAY;
 use super::sent_packets::{Resolved, Snapshot};
 use super::timing::LargestAcked;
 use super::types::{AckOfUnsent, AckReport, Outcome};
-use crate::congestion::minimum_window;
+use crate::congestion::{PeerTiming, minimum_window};
 use crate::time::{Nanos, Time};
 use crate::trace::Event;
 use crate::wire::PacketNumber;
@@ -75,7 +76,10 @@ impl Recovery {
         let (next, inflight_before) = (self.next_number(), self.in_flight.bytes());
         let largest_in_block = ranges.clone().next().map(|range| *range.end());
         // Only the BBR of `Auto` uses timestamps, from the ACK after the one that has chosen it.
-        let arrival = report.arrival.filter(|_| self.control.has_chosen_bbr());
+        let peer = PeerTiming {
+            arrival: report.arrival.filter(|_| self.control.has_chosen_bbr()),
+            delay: report.delay.min(STEADY_ACK_DELAY.duration()),
+        };
         if self.was_suspended(now) {
             self.timing.on_resumed(next);
         }
@@ -118,12 +122,15 @@ impl Recovery {
             inflight_before,
             inflight: self.in_flight.bytes(),
             rtt,
-            arrival,
+            peer,
             next,
         };
         self.notify_ack(now, summary);
         if !lost.any {
             self.in_flight.on_clean_ack();
+        }
+        if self.control.is_outdated() {
+            self.replace_controller();
         }
         self.after_event(now);
         Ok(())

@@ -22,9 +22,11 @@ use super::rtt::{INITIAL_RTT, RttEstimator};
 use super::sent_packets::{Resolved, Snapshot};
 use super::types::{Limit, SentPacket};
 use super::window_usage::WindowUsage;
-use crate::congestion::{AckSample, Algorithm, Congestion, Controller, LostPacket, Sent, Setup};
+use crate::congestion::{
+    AckSample, Algorithm, Congestion, Controller, LostPacket, PeerTiming, Sent, Setup,
+};
 use crate::time::{Nanos, Time};
-use crate::wire::{Clock, PacketNumber};
+use crate::wire::PacketNumber;
 
 /// The congestion window and the pacing of one path.
 #[derive(Debug, Serialize, Deserialize)]
@@ -62,8 +64,7 @@ pub(super) struct AckSummary<'a> {
     pub(super) inflight_before: u64,
     pub(super) inflight: u64,
     pub(super) rtt: Option<Nanos>,
-    /// The peer's timestamp.
-    pub(super) arrival: Option<Clock>,
+    pub(super) peer: PeerTiming,
     /// The next packet to be sent.
     pub(super) next: PacketNumber,
 }
@@ -321,7 +322,7 @@ impl Control {
             rate,
             cwnd_limited,
         };
-        self.controller.on_stamped_ack(&sample, ack.arrival);
+        self.controller.on_stamped_ack(&sample, ack.peer);
         let is_revised = match (cwnd_limited, ack.newest) {
             (true, Some((_, sent))) => self.reconsider_on_ack(now, sent, rtt),
             _ => false,

@@ -61,6 +61,13 @@ impl Recovery {
         self.control.restart(self.next_number(), mtu);
     }
 
+    /// Starts again with the initial window, and hides the packets in flight from the new controller.
+    #[cold]
+    pub(super) fn replace_controller(&mut self) {
+        self.exclude_flight();
+        self.control.restart(self.next_number(), self.control.mtu());
+    }
+
     /// Sets the jitter of the wait that a probe timeout has just begun, and a limit for it.
     pub(crate) fn shape_backoff(&mut self, jitter: u8, longest: Option<Duration>) {
         self.timing.shape_backoff(jitter, longest);

@@ -92,6 +92,28 @@ fn megabyte_takes_at_most_four_flights_in_every_mode() {
     }
 }
 
+/// A proxy passes on the first window in small pieces, so that the first flight meets no bottleneck.
+#[test]
+fn megabyte_takes_three_flights_although_its_first_writes_trickle_in() {
+    let mut path = Path::new(seed(1), link(100, ms(200)).mtu(1_472));
+    path.sim.listen(path.server, Config::new(), Transfer::sink);
+    let key = path.start(Config::new(), |_: &mut Io<'_>| ());
+    path.sim.run_for(secs(1));
+    let (began, data, mut written) = (path.sim.now(), vec![0; 1_000_000], 0);
+    while path.sim.bytes_delivered() < 1_000_000 && path.sim.now() - began < secs(2) {
+        let end = if written < 20_000 {
+            written + 3_300
+        } else {
+            data.len()
+        };
+        let accepted = path.sim.with(key, |io| io.write(&data[written..end]));
+        written += accepted.and_then(Result::ok).unwrap_or(0);
+        path.sim.run_for(ms(2));
+    }
+    let time = path.sim.now() - began;
+    assert!(time < ms(680), "{time:?}");
+}
+
 /// A long path delivers a retransmitted SYN, so a secure server gets no RTT from the handshake.
 #[test]
 fn upload_is_as_fast_as_download_in_every_mode() {

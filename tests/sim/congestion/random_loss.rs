@@ -1,10 +1,13 @@
 //! The default controller distinguishes random loss from congestion.
 
+use aqueduct::Config;
 use aqueduct::congestion::Congestion;
-use aqueduct::sim::{Bottleneck, Loss};
+use aqueduct::sim::apps::Responder;
+use aqueduct::sim::{Bottleneck, Io, Link, Loss, seeds};
 use aqueduct_testkit::{cases, expect_speed, tier};
 
 use crate::sim::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};
+use crate::sim::congestion::long_paths::Path;
 
 fn queue(megabits: u64, bytes: u64) -> Bottleneck {
     Bottleneck::new()
@@ -82,6 +85,45 @@ fn jitter_does_not_hide_that_data_is_lost_at_an_empty_queue() {
     );
 }
 
+/// Returns the goodput in Mbit/s while 10 Mbit/s lose this much of the data, and the round trips that
+/// the flow needs to fill the link once the loss has ended.
+fn goodput_and_recovery(seed: u64, loss: f64) -> (f64, usize) {
+    let mut testbed = Testbed::new(seed, queue(10, 150_000));
+    let flow = testbed.start(FlowPlan::new(Congestion::Auto, ms(80)));
+    testbed.run_for(secs(5));
+    let mut run = |loss, time| {
+        testbed.change_forward_link(flow, |it| it.loss(Loss::random(loss)).lose_after_queue());
+        let mark = testbed.mark();
+        testbed.run_for(time);
+        testbed.goodput(flow, &mark) / 1e6
+    };
+    run(loss, secs(20));
+    let goodput = run(loss, secs(20));
+    let slow = (0..200).take_while(|_| run(0.0, ms(160)) < 8.0);
+    (goodput, 2 * slow.count())
+}
+
+#[test]
+fn link_that_starts_to_lose_40_percent_stays_full() {
+    let runs = Vec::from_iter(seeds(1, tier(5, 24)).map(|seed| goodput_and_recovery(seed, 0.4)));
+    // A flow that slows down before it has measured the loss finds no queue again.
+    let full = runs.iter().filter(|it| it.0 > 5.0 && it.1 < 6).count();
+    assert!(runs.iter().all(|it| it.0 > 0.04), "from seed 1: {runs:?}");
+    expect_speed(5 * full >= 3 * runs.len(), format!("from seed 1: {runs:?}"));
+}
+
+/// So much loss counts as a policer's.
+#[test]
+fn link_fills_again_soon_after_60_percent_loss() {
+    for seed in seeds(1, tier(4, 16)) {
+        let (goodput, rounds) = goodput_and_recovery(seed, 0.6);
+        assert!(
+            goodput > 0.02 && rounds < 60,
+            "seed {seed}: {goodput}, {rounds}"
+        );
+    }
+}
+
 #[test]
 fn default_controller_keeps_high_goodput_on_lossy_low_rtt_path() {
     let got = goodput(queue(200, 100_000), 1, Loss::random(0.02), 0, 1);
@@ -154,6 +196,31 @@ fn jitter_does_not_excuse_congestion_loss() {
         println!("{flows} flows, {bottleneck:?}: {auto:.1} against {fixed:.1}");
         assert!(auto <= fixed + 4.0, "{flows} flows");
     }
+}
+
+/// The bucket fills between the responses, and each begins by building a queue behind it.
+#[test]
+fn policer_that_lets_a_queue_build_is_not_taken_for_heavier_random_loss() {
+    let sent = Vec::from_iter(seeds(1, 4).map(|seed| {
+        let policed = queue(20, 125_000).policer(mbit(2), 200_000);
+        let link = Link::new().delay(ms(25)).mtu(1_472);
+        let mut path = Path::new(seed, link.clone());
+        let policed = link.through(path.sim.add_bottleneck(policed));
+        path.sim.link_one_way(path.server, path.client, policed);
+        (path.sim).listen(path.server, Config::new(), || Responder::new(1, 300_000));
+        let sink = |io: &mut Io<'_>| while let Ok(1..) = io.read(&mut [0; 4_096]) {};
+        let key = path.start(Config::new(), sink);
+        for count in 1..=24 {
+            path.sim.run_for(secs(1));
+            path.sim.with(key, |io| io.write(&[0]));
+            assert!((path.sim).run_until(secs(60), |it| it.report(key).read == count * 300_000));
+        }
+        path.sim.link_stats(path.server, path.client).entered_bytes as f64 / 7.2e6
+    }));
+    assert!(
+        sent.iter().sum::<f64>() / 4.0 < 2.3,
+        "from seed 1: {sent:?}"
+    );
 }
 
 /// The ACKs are lost for another reason than the data, which a policer or a full queue drops.

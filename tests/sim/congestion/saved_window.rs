@@ -110,6 +110,61 @@ fn link_that_has_become_slower_ends_the_window_after_one_flight() {
     }
 }
 
+#[test]
+fn window_that_a_slower_link_drops_costs_little_time() {
+    for (rate, bdps) in [(1, 0.6), (5, 0.12), (5, 0.5)] {
+        for bytes in [200_000, 1_000_000] {
+            let [with, without] = [0, 60].map(|pause| {
+                let (mut path, queue) = known_path();
+                path.sim.run_for(secs(pause));
+                (path.sim).change_bottleneck(queue, |_| drop_tail(mbit(rate), RTT, bdps));
+                path.upload(plaintext(), bytes).as_secs_f64()
+            });
+            assert!(
+                with < 1.4 * without,
+                "{bytes} at {rate} Mbit/s: {with} and {without} s"
+            );
+        }
+    }
+}
+
+/// Both hosts have one IP address, as clients behind a NAT or servers behind a balancer do.
+#[test]
+fn window_is_for_the_process_that_was_measured() {
+    for is_sender_client in [true, false] {
+        let mut path = Path::new(seed(1), link(20, RTT));
+        let (sender, known) = match is_sender_client {
+            true => (path.client, path.server),
+            false => (path.server, path.client),
+        };
+        let other = path.sim.add_host("other");
+        path.sim
+            .rebind_to(other, (path.sim.address(known).ip(), 5_000).into());
+        path.sim.link(sender, other, link(20, RTT));
+        path.sim.listen(other, Config::new(), Transfer::sink);
+        let mut takes_window = |peer| {
+            let (from, to) = if is_sender_client {
+                path.upload(plaintext(), 3_000_000);
+                (sender, peer)
+            } else {
+                path.download(plaintext(), 3_000_000);
+                path.sim
+                    .listen(sender, Config::new(), || |_: &mut Io<'_>| ());
+                (peer, sender)
+            };
+            path.sim.run_for(secs(1));
+            let key = path
+                .sim
+                .connect(from, to, Config::new(), |_: &mut Io<'_>| ());
+            path.sim.run_for(secs(1));
+            let ends = [key, path.sim.peer(key).expect("open")];
+            ends.iter()
+                .any(|it| window(&path, *it) > INITIAL_WINDOW_MAX)
+        };
+        assert_eq!([other, known].map(&mut takes_window), [false, true]);
+    }
+}
+
 /// The receiver has seen no gap yet, so only the sender's notice makes it retain the first bytes.
 #[test]
 fn first_flight_to_a_lossy_peer_is_repaired() {

@@ -3,7 +3,7 @@
 use aqueduct::Config;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
-use aqueduct::sim::{Bottleneck, Link, Sim, seed, seeds};
+use aqueduct::sim::{Bottleneck, Link, Loss, Sim, seed, seeds};
 use aqueduct_judge::{Capacity, Flow, Load, Scenario, Score, Summary, Uplink, linux_bbr};
 use aqueduct_testkit::{cases, tier};
 
@@ -125,6 +125,33 @@ fn deep_queue_is_shared_with_linux_bbr() {
 fn small_windows_back_off_from_a_full_queue() {
     let mean = means(beside(path(2, 90, 56_000), 1, linux_bbr()).with_streams(8));
     assert!(mean(|it| it.waste) < 0.24 && mean(|it| it.goodput) > 0.6);
+}
+
+/// The flow never sees the queue empty, and its Startup grows by displacing the others.
+#[test]
+fn flow_that_joins_a_full_queue_does_not_take_its_loss_for_random() {
+    let scenario = beside(path(8, 100, 60_000), 8, Congestion::Cubic);
+    for seed in seeds(1, tier(8, 32)) {
+        let scenario = Scenario {
+            seed,
+            ..scenario.clone()
+        };
+        let share = scenario.run(&Congestion::Auto).goodput / 9.0;
+        assert!((0.04..0.45).contains(&share), "seed {seed}: {share}");
+    }
+}
+
+#[test]
+fn judge_counts_failed_connects_and_does_not_wait_for_their_data() {
+    let mut scenario = path(8, 40, 100_000);
+    scenario.load = Load::Transfers {
+        count: 40,
+        bytes: 1,
+    };
+    scenario.links[0] = scenario.links[0].clone().loss(Loss::random(1.0));
+    let score = scenario.run(&Congestion::Auto);
+    assert_eq!(score.failed_connects, 40);
+    assert!(score.time < Some(200.0 / 0.06), "{score:?}");
 }
 
 #[test]

@@ -13,6 +13,10 @@ use std::time::Duration;
 const PACING_MARGIN: u64 = 99;
 /// The RTT that is assumed before the first sample.
 const NOMINAL_RTT: Duration = Duration::from_millis(1);
+/// The pacer allows at least this many datagrams per RTT, or per interval if that is longer. They are
+/// TCP's minimum window, and Linux's shortest retransmission timeout.
+const LEAST_DATAGRAMS: u64 = 2;
+const LEAST_INTERVAL: Duration = Duration::from_millis(200);
 /// A send quantum is the bytes sent in this time at the pacing rate.
 const QUANTUM_TIME: Duration = Duration::from_millis(1);
 /// Behind a short queue, that time is this fraction of the minimum RTT, but at least the minimum
@@ -113,6 +117,12 @@ impl Bbr {
         )
     }
 
+    /// Returns the least pacing rate of `Congestion::Auto`. Under heavy loss, each round trip
+    /// delivers less than was sent, so the rate would keep falling.
+    pub(super) fn least_pacing_rate(&self, srtt: Duration) -> u64 {
+        rate_of(LEAST_DATAGRAMS * self.mtu, srtt.max(LEAST_INTERVAL))
+    }
+
     /// Sets the pacing rate to `gain` percent of the bandwidth (`SetPacingRateWithGain`). The rate
     /// can fall only after the pipe has been full. It is at least one datagram per second, so that
     /// a faster path can still be detected.
@@ -152,6 +162,8 @@ impl Bbr {
 
     /// Returns whether Startup paces faster than the delivery rate calls for. A flight shows the path's
     /// rate, but not what burst its buffers hold.
+    ///
+    /// Test: `bursts_after_idle_stay_within_initial_cwnd`.
     fn paces_above_delivery(&self) -> bool {
         self.state == State::Startup
             && self.capacity().is_some()

@@ -19,6 +19,7 @@ fn metrics(peer: u32, rtt_millis: u64, lost: u16) -> PathMetrics {
         window: None,
         peer: ip(peer),
         local: None,
+        incarnation: None,
         min_rtt: Duration::from_millis(rtt_millis),
         loss: LossCounts { lost, packets: 100 },
     }

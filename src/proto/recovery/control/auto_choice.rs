@@ -97,6 +97,12 @@ impl Control {
         }
     }
 
+    /// Returns whether a new controller would find the path's rate sooner than this one.
+    #[inline]
+    pub(in crate::recovery) fn is_outdated(&self) -> bool {
+        matches!(&self.controller, Algorithm::Bbr(bbr) if bbr.is_outdated())
+    }
+
     fn has_chosen_cubic(&self) -> bool {
         matches!(
             (&self.choice, &self.controller),

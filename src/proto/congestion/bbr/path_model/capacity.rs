@@ -2,7 +2,8 @@
 //!
 //! A *flight* is a run of packets that were sent without a pause. Its last ACK would arrive one
 //! minimum RTT after its first packet left, if sending and forwarding took no time. Its bytes divided
-//! by the further time are therefore a lower bound on the rate of the path and of the receiver.
+//! by the further time, less the ACK delay, are therefore a lower bound on the rate of the path and of
+//! the receiver.
 //! Jitter, late ACKs and other flows can only lower that bound. A token bucket can raise it, and
 //! then shows itself by heavy loss.
 //!
@@ -31,7 +32,8 @@ const QUEUING_PARTS: u32 = 10;
 /// The pacing rate in percent of the capacity, after a flight has met a bottleneck. A fifth of the
 /// next flight then waits in the queue.
 const BOTTLENECK_GAIN: u64 = 125;
-/// The pacing rate in percent of a rate that may be below the bottleneck's.
+/// The rate to try, in percent of that of a flight that has met no bottleneck. Such a flight shows
+/// only how fast it was sent, as when the application's first writes trickle in.
 const SEARCH_GAIN: u64 = 200;
 /// A bucket has run out if the rate has fallen to one part in this many, and a queue exceeds the
 /// minimum RTT by this much. The window is then at most this many BDPs.
@@ -83,8 +85,8 @@ impl Capacity {
         self.flight = Some(FlightStart { sent_at, delivered });
     }
 
-    /// Measures the flight up to this ACK.
-    pub(super) fn on_ack(&mut self, ack: &AckSample, cwnd: u64, mtu: u64) {
+    /// Measures the flight up to this ACK, which the peer has `held`.
+    pub(super) fn on_ack(&mut self, ack: &AckSample, held: Duration, cwnd: u64, mtu: u64) {
         (self.delivered, self.lost) = (ack.delivered, ack.lost);
         let (Some(rtt), Some(sample)) = (ack.rtt, ack.rate) else {
             return;
@@ -102,7 +104,9 @@ impl Capacity {
         let Some(flight) = self.flight.filter(continues) else {
             return self.start_flight(sent_at, ack.delivered);
         };
-        let time = (ack.now - flight.sent_at).saturating_sub(ack.min_rtt) + TIME_ERROR;
+        // The end of a flight often waits for the ACK timer, which can take as long as the flight.
+        let queued = rtt.saturating_sub(held).saturating_sub(ack.min_rtt);
+        let time = (sent_at - flight.sent_at) + queued + TIME_ERROR;
         let bytes = bytes_of(&flight);
         // The minimum RTT already includes the time of one packet.
         let rate = rate_of(bytes.saturating_sub(mtu), time);
@@ -112,7 +116,7 @@ impl Capacity {
             self.estimate = Some(Estimate {
                 rate,
                 bytes,
-                has_met_bottleneck: rtt.saturating_sub(ack.min_rtt) > time / QUEUING_PARTS,
+                has_met_bottleneck: queued > time / QUEUING_PARTS,
             });
         }
     }
@@ -127,8 +131,12 @@ impl Capacity {
         }
         let growth = rs.newly_acked.saturating_mul(GROWTH - 1);
         self.window_max = self.window_max.saturating_add(growth);
+        let rate = |it: Estimate| match it.has_met_bottleneck {
+            true => it.rate,
+            false => percent(it.rate, SEARCH_GAIN),
+        };
         // A token bucket lets a short flight pass at the rate of the line.
-        let bdp = |it: Estimate| bytes_in(it.rate, rs.lowest_rtt).min(it.bytes * GROWTH);
+        let bdp = |it: Estimate| bytes_in(rate(it), rs.lowest_rtt).min(it.bytes * GROWTH);
         cwnd.max(self.estimate.map_or(0, bdp).min(self.window_max))
     }
 

@@ -65,25 +65,10 @@ pub(super) struct Buffer {
     pub(super) ceiling: Duration,
 }
 
-/// How much the smoothed RTT exceeds the connection's minimum RTT.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum QueueDepth {
-    /// Up to half of the minimum. A flow that keeps only its BDP in flight loses at most a third
-    /// of its rate.
-    Short,
-    /// Up to 1.5 times the minimum, which may still be jitter around a short queue.
-    Medium,
-    Deep,
-}
-
-impl QueueDepth {
-    pub(super) fn of(srtt: Duration, min_rtt: Duration) -> QueueDepth {
-        match srtt.saturating_sub(min_rtt).saturating_sub(min_rtt / 2) {
-            Duration::ZERO => QueueDepth::Short,
-            excess if excess <= min_rtt => QueueDepth::Medium,
-            _ => QueueDepth::Deep,
-        }
-    }
+/// Returns whether the smoothed RTT exceeds the connection's minimum by over 1.5 times that minimum.
+/// Less may still be jitter around a short queue.
+pub(super) fn is_deep(srtt: Duration, min_rtt: Duration) -> bool {
+    srtt.saturating_sub(min_rtt).saturating_sub(min_rtt / 2) > min_rtt
 }
 
 impl Delay {

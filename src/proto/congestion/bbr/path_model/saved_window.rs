@@ -2,8 +2,9 @@
 //! draft-ietf-tsvwg-careful-resume).
 //!
 //! The path may have changed since. So the window is half of what the path held, it is paced, and
-//! only one connection takes it. That one drops it at its first loss, at the first sign of a queue,
-//! and when it expires. BBR's own window grows beneath it, from what the ACKs confirm.
+//! only one connection to the same process takes it. That one drops it at its first loss, at the first
+//! sign of a queue, and when it expires. BBR's own window grows beneath it, from what the ACKs confirm.
+//! If a third of the window's flight is lost, the connection starts again with a new controller.
 
 use std::time::Duration;
 

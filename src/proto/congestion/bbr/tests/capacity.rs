@@ -46,6 +46,28 @@ fn fast_growth_ends_below_the_bdp() {
     assert_eq!(third, 2 * second);
 }
 
+/// The peer holds the last ACK for eight times as long as the flight took.
+#[test]
+fn ack_delay_does_not_lower_the_capacity() {
+    let pacing_rate = |delay: Duration| {
+        let mut bbr = Bbr::adaptive(Setup::new(1_200));
+        bbr.on_sent(&Sent::default());
+        let rtt = 41 * MS + delay;
+        let mut sample = ack(Time::ZERO + rtt, 0, 16_000, 300_000);
+        sample.rtt = Some(rtt);
+        bbr.on_stamped_ack(
+            &sample,
+            PeerTiming {
+                arrival: None,
+                delay,
+            },
+        );
+        bbr.pacing_rate(40 * MS)
+    };
+    assert!(pacing_rate(Duration::ZERO) > 10_000_000);
+    assert_eq!(pacing_rate(8 * MS), pacing_rate(Duration::ZERO));
+}
+
 #[test]
 fn clump_of_late_acks_shows_no_capacity() {
     assert_eq!(windows(Setup::new(1_200), |_| 20 * MS, |_| ()), DOUBLING);
