@@ -345,8 +345,10 @@ impl Config {
     /// longer time outlasts longer reloads, and a shorter one notices a killed peer sooner.
     ///
     /// The default is 6 s, and the range is 1 ms to 365 days. Unless it is set, connections on
-    /// loopback and those of the `rpc` module fail after four errors, about four RTTs. Over TCP,
-    /// the time applies to refused connections, and its default is 30 s unless the peer sent a FIN.
+    /// loopback, RPC clients and heartbeats fail after four errors, about four RTTs. Other servers
+    /// then also wait until the client has been silent for 20 s, or for a third more than the
+    /// interval of idle probes, because its NAT may have lost its table. Over TCP, the time applies
+    /// to refused connections, and its default is 30 s unless the peer sent a FIN.
     #[must_use]
     pub fn with_unreachable_timeout(mut self, timeout: Duration) -> Self {
         self.unreachable_timeout = Some(timeout);

@@ -84,6 +84,7 @@ impl Reach {
 
     pub(crate) fn on_connect(&mut self) {
         self.probes.on_connect();
+        self.failure.is_client = true;
     }
 
     pub(crate) fn prefer_fast_failure(&mut self) {
@@ -563,6 +564,7 @@ impl Reach {
             may_fall_back: cx.is.peer_has_tcp && self.routing.candidate_link().is_some(),
             peer_may_fall_back: cx.is.peer_has_tcp && self.routing.has_carrier(Carrier::Accepted),
             has_moved: self.routing.path.has_just_changed(cx.is.now),
+            heard_at: self.progress.heard_at,
         };
         // The closed port of a trial says nothing about the peer's other connections.
         let may_be_trial = excuses.has_moved && absence == Absence::PortClosed;

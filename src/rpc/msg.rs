@@ -20,8 +20,8 @@
 //!
 //! A client pings after 3 s of silence, and disconnects after 10 s. A server uses 10 s and 30 s.
 //! Either sends GOAWAY first, so a client whose runtime has stalled can retry its next call. A
-//! closed port ends a connection within four RTTs. To outlast a firewall's reload at the server
-//! instead, set the transport's `Config::with_unreachable_timeout`.
+//! closed port ends a client's connection within four RTTs. To outlast a firewall's reload at the
+//! server instead, set the transport's `Config::with_unreachable_timeout`.
 //!
 //! Only frames end the silence, because the transport of a hung process still sends ACKs. While
 //! ACKs arrive, the timeout begins four RTTs after a ping has been delivered, or once the data

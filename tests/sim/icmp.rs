@@ -1,10 +1,12 @@
 //! An ICMP port unreachable message fails a connection attempt at once. It closes an established
 //! connection only after the error has been confirmed.
 
+use std::time::Duration;
+
 use aqueduct::Config;
 use aqueduct::error::CloseReason;
 use aqueduct::sim::apps::{Ending, Transfer};
-use aqueduct::sim::{Link, Rejecter};
+use aqueduct::sim::{ConnectionKey, Link, Rejecter};
 
 use crate::sim::{Pair, ms, secs};
 
@@ -83,5 +85,47 @@ fn connection_survives_two_short_rejections_with_silence_between() {
         pair.sim.run_for(secs(120));
         assert_eq!(pair.sim.report(key).failure, None);
         assert!(pair.sim.is_delivered(key));
+    }
+}
+
+/// Returns a client that only reads, and its server, after they have been idle for `idle`.
+fn subscribed(idle: Duration) -> (Pair, [ConnectionKey; 2]) {
+    let mut pair = Pair::new(5, Link::new().delay(ms(10)));
+    pair.listen(|| Transfer::sink().ending(Ending::Stay));
+    let client = pair.connect(Transfer::sink().ending(Ending::Stay));
+    pair.sim.run_for(idle);
+    let server = pair.peer(client);
+    (pair, [client, server])
+}
+
+/// The NAT rejects packets to the old port, and only the client's next probe opens a new one.
+#[test]
+fn server_waits_for_an_idle_client_whose_nat_has_lost_its_table() {
+    for idle in 1..=17 {
+        let (mut pair, [client, server]) = subscribed(secs(idle));
+        let (old, nat) = (pair.sim.address(pair.client), pair.sim.add_host("nat"));
+        pair.sim.link(pair.server, nat, Link::new().delay(ms(10)));
+        pair.sim.kill(nat);
+        pair.sim.rebind(pair.client);
+        pair.sim.rebind_to(nat, old);
+        assert_eq!(pair.sim.with(server, |io| io.write(b"news")), Some(Ok(4)));
+        pair.sim.run_for(secs(25));
+        assert_eq!(pair.sim.report(server).failure, None, "after {idle} s");
+        assert_eq!(pair.sim.report(client).read, 4, "after {idle} s");
+    }
+}
+
+#[test]
+fn server_notices_a_killed_client_within_23_s_of_its_last_packet() {
+    for writes in [false, true] {
+        let (mut pair, [_, server]) = subscribed(ms(100));
+        pair.sim.kill(pair.client);
+        if writes {
+            assert_eq!(pair.sim.with(server, |io| io.write(b"news")), Some(Ok(4)));
+        }
+        pair.sim.run_for(secs(19));
+        assert_eq!(pair.sim.report(server).failure, None);
+        pair.sim.run_for(secs(4));
+        assert_eq!(pair.sim.report(server).failure, Some(CloseReason::Gone));
     }
 }

@@ -8,6 +8,9 @@
 //! | Only resets of links | A firewall | 30 s, or a chosen unreachable timeout |
 //! | Silence | Anything | The user, idle or keep-alive timeout |
 //!
+//! A NAT that has lost its table rejects a server's packets until the client sends one. So unless the
+//! application has chosen a time, a server also waits until the client has missed an idle probe.
+//!
 //! If both sides allow TCP, ICMP errors count at a client only once a link has failed too. A server
 //! waits longer for them and for resets, because an idle client notices a block late. After the end
 //! of a link, UNKNOWN on a new one or a FIN needs at least 2 s, except at a plaintext client that
@@ -41,8 +44,8 @@ const SWITCH_MIN: Duration = Duration::from_secs(2);
 /// How long resets alone are tolerated. A busy process that is killed has unread data, so its
 /// kernel sends no FIN, and this is also the time to notice that.
 const RESETS_DEFAULT: Duration = Duration::from_secs(30);
-/// How long a server waits for a client that can fall back. An idle client notices a block only at
-/// its next idle probe.
+/// How long a server waits for an idle client, which notices a block or a NAT's new port only at its
+/// next idle probe. It covers the default interval, its jitter and two lost probes.
 const IDLE_CLIENT_DEFAULT: Duration = Duration::from_secs(20);
 /// The same on loopback, and the minimum if the application has chosen a time.
 const IDLE_CLIENT_MIN: Duration = Duration::from_secs(3);
@@ -69,6 +72,8 @@ pub(super) struct Excuses {
     pub peer_may_fall_back: bool,
     /// The peer has recently appeared at a new address, and may have closed an earlier socket.
     pub has_moved: bool,
+    /// When the peer was last heard. An idle one sends nothing until its next probe.
+    pub heard_at: Time,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -76,6 +81,7 @@ pub(super) struct Failure {
     pub(super) timeouts: Timeouts,
     /// A closed port needs no time, unless the application has chosen one.
     pub(super) fails_fast: bool,
+    pub(super) is_client: bool,
     /// The latest report about this connection, until the driver passes it to the others.
     pub(super) unshared: Option<Absence>,
     record: Option<Box<Record>>,
@@ -117,6 +123,7 @@ impl Failure {
         Failure {
             timeouts: Timeouts::new(config.user_timeout(), config.keepalive()),
             fails_fast: false,
+            is_client: false,
             unshared: None,
             record: None,
         }
@@ -242,6 +249,7 @@ impl Failure {
     /// Returns how long ICMP errors must persist, or `None` if they prove nothing yet.
     fn icmp_limit(&self, excuses: Excuses, is: &Situation) -> Option<Duration> {
         let limit = match self.limit(Evidence::Icmp, is) {
+            _ if self.awaits_idle_client(excuses.heard_at, is) => return None,
             _ if excuses.may_fall_back && !self.has_tcp_failed() => return None,
             limit if !excuses.has_moved => limit,
             Duration::ZERO => is.unreachable_timeout,
@@ -252,6 +260,13 @@ impl Failure {
             true => limit.max(IDLE_CLIENT_DEFAULT),
             false => limit,
         })
+    }
+
+    /// The client's interval is unknown, so this assumes the default, or the server's if it is longer.
+    fn awaits_idle_client(&self, heard_at: Time, is: &Situation) -> bool {
+        let wait = IDLE_CLIENT_DEFAULT.max(is.idle_probe.unwrap_or_default() / 3 * 4);
+        let is_exempt = self.is_client || self.fails_fast || is.is_loopback || is.is_timeout_chosen;
+        !is_exempt && is.now < heard_at + wait
     }
 
     /// Handles the timer of a suspicion. Returns true if a probe is due.

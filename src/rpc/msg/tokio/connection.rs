@@ -124,7 +124,9 @@ impl Connection {
         begin: impl FnOnce(Time) -> Session,
         handler: Option<Handler>,
     ) -> Self {
-        transport.iter().for_each(shorten_timeouts);
+        if let Some(stream) = &transport {
+            shorten_timeouts(stream, handler.is_none());
+        }
         let clock = TaskClock::start();
         let peer_key = transport.as_ref().and_then(Stream::peer_key);
         let offset = transport.as_ref().map_or(0, |it| it.info().bytes_written);
