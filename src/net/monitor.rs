@@ -1,4 +1,4 @@
-//! Totals and lists of connections, for a listener, an endpoint or the process.
+//! Totals, and lists of connections and peers, for a listener, an endpoint or the process.
 //!
 //! ```
 //! # use aqueduct_net as aqueduct;
@@ -15,12 +15,15 @@
 //! # Ok::<(), std::io::Error>(())
 //! ```
 
+mod peer;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aqueduct_proto::connection::Info;
 pub use aqueduct_proto::connection::UdpTraffic;
 
+pub use self::peer::Peer;
 pub use crate::runtime::totals::{CloseKind, Direction, Totals};
 use crate::runtime::{self, ConnectionRef, Shard, Watched};
 
@@ -98,6 +101,12 @@ impl Monitor {
             .filter(|conn| self.directions.contains(&conn.direction))
             .map(describe)
             .collect()
+    }
+
+    /// Returns the remote endpoints of the open connections. A silent one shows an outage while its
+    /// connections still wait.
+    pub fn peers(&self) -> Vec<Peer> {
+        Peer::all(&self.connections())
     }
 
     fn sources(&self) -> (Vec<Watched>, Totals) {
