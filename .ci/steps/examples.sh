@@ -53,12 +53,14 @@ step_cli_programs() {
     local need
     export DEBIAN_FRONTEND=noninteractive
     for need in curl:curl dumpcap:tshark iperf3:iperf3 jq:jq nft:nftables nginx:nginx-light \
-        promtool:prometheus redis-server:redis-server rsync:rsync ss:iproute2 sshd:openssh-server; do
+        promtool:prometheus redis-server:redis-server rsync:rsync ss:iproute2 sshd:openssh-server \
+        systemd-analyze:systemd; do
         need_apt "${need%:*}" "${need#*:}"
     done
     use_scratch
     cargo install --locked --path src/cli --root "$scratch"
     cargo install --locked --path benches/linkem --root "$scratch"
+    tests/shell/cli_unit.sh "$scratch/bin/aqueduct" | sed 's/^/= /'
     timeout 900 tests/shell/cli_programs.sh "$scratch"/bin/{aqueduct,linkem} | sed 's/^/= /'
     timeout 900 tests/shell/cli_ssh.sh "$scratch"/bin/{aqueduct,linkem} | sed 's/^/= /'
     timeout 120 "$scratch/bin/aqueduct" kv demo --rounds 1

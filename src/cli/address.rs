@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
 
 use aqueduct::tokio::resolvable;
 use tokio::net::{TcpListener, TcpSocket};
@@ -12,6 +13,9 @@ use crate::error::{Error, log};
 
 /// How many ports to try when port 0 must be free on several addresses.
 const PORT_ATTEMPTS: usize = 8;
+/// How long to wait for a port that a stopping process still has, and how often to try it.
+const RELEASE_WAIT: Duration = Duration::from_secs(1);
+const RELEASE_CHECK: Duration = Duration::from_millis(50);
 const TCP_BACKLOG: u32 = 4_096;
 
 /// Checks that `text` has the form `HOST:PORT`. The name is resolved later, for each connection, so
@@ -45,14 +49,14 @@ impl ListenAddress {
 
     /// Binds every address on one port, and returns each listener with its local address.
     ///
-    /// An address that this host lacks is skipped with a warning, unless all are. An address in use
-    /// is an error, because some clients would reach the other program.
+    /// An address that this host lacks is skipped with a warning, unless all are. An address that
+    /// stays in use is an error, because some clients would reach the other program.
     pub(crate) async fn bind<L>(
         &self,
         bind: impl AsyncFn(SocketAddr) -> io::Result<L>,
         local_addr: impl Fn(&L) -> io::Result<SocketAddr>,
     ) -> Result<Vec<(L, SocketAddr)>, Error> {
-        let mut attempts = PORT_ATTEMPTS;
+        let (mut attempts, start) = (PORT_ATTEMPTS, Instant::now());
         'port: loop {
             let (mut bound, mut skipped) = (Vec::<(L, SocketAddr)>::new(), Vec::new());
             for mut address in self.0.iter().copied() {
@@ -70,6 +74,11 @@ impl ListenAddress {
                     }
                     Err(_) if is_any_port && attempts > 1 => {
                         attempts -= 1;
+                        continue 'port;
+                    }
+                    // Nothing is served yet, so the thread may block.
+                    Err(_) if !is_any_port && start.elapsed() < RELEASE_WAIT => {
+                        std::thread::sleep(RELEASE_CHECK);
                         continue 'port;
                     }
                     Err(error) => return Err(Error::listen(address)(error)),

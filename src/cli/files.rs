@@ -25,6 +25,8 @@ use crate::transport::{self, Listener, Server};
 
 /// How long the last frames may take to reach the peer when the process ends.
 const DRAIN: Duration = Duration::from_secs(2);
+/// The same for a receiver that was told to stop. Its successor waits for the port meanwhile.
+const STOP_DRAIN: Duration = Duration::from_millis(200);
 /// The time before and between keep-alive probes. It is short, so that a receiver can soon tell a
 /// killed sender from an idle one.
 const PROBE: Duration = Duration::from_secs(2);
@@ -245,7 +247,11 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
         interrupt: interrupt()?,
         terminal,
     };
-    options.metrics.start()?;
+    let (_metrics, once) = (options.metrics.start()?, options.once || options.stdout);
+    if !once {
+        let logger = receiver.terminal.clone();
+        crate::silence::watch(move |line| logger.problem(line))?;
+    }
     let bind = |address| Listener::bind_with(address, &config);
     let bound = options.address.bind_blocking(bind, Listener::local_addr)?;
     bound.iter().for_each(|it| options.keys.announce(it.1));
@@ -261,16 +267,18 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
             }
         },
     };
-    let once = options.once || options.stdout;
     let result = receiver.serve(listeners, &clients, once, report);
-    transport::drain(DRAIN);
     match result {
         // A signal is the normal end of a server. Each transfer that it cut short has its own line.
         Err(Failure::Interrupted) if !once => {
             log("stopped");
+            aqueduct::set_exit_drain(STOP_DRAIN);
             Err(Error::new(Code::Interrupted, ""))
         }
-        result => Ok(result?),
+        result => {
+            transport::drain(DRAIN);
+            Ok(result?)
+        }
     }
 }
 

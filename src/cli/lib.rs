@@ -29,6 +29,7 @@ mod nohup;
 mod outage;
 mod pattern;
 mod perf;
+mod silence;
 mod slow;
 mod ssh;
 mod stderr;

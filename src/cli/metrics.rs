@@ -1,15 +1,17 @@
 //! Serves the transport's totals to Prometheus. No label comes from a peer.
 
 use std::sync::{Mutex, PoisonError};
+use std::thread::JoinHandle;
 use std::time::Instant;
 
-use aqueduct::monitor::{CloseKind, Monitor, Totals};
+use aqueduct::monitor::{CloseKind, Monitor, Peer, Totals};
 use hyper::StatusCode;
 use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
+use tokio::sync::oneshot;
 
 use crate::error::{Code, Error, announce};
 use crate::{http, threads};
@@ -25,16 +27,30 @@ pub(crate) struct Metrics {
     /// Serve Prometheus /metrics on this TCP address, such as 127.0.0.1:9100
     ///
     /// It serves 64 connections, and a new one replaces the oldest once that is 100 ms old.
-    /// Frequent scrapes get the same text, so that they take at most a tenth of a core.
+    /// Frequent scrapes get the same text, so that they take at most a tenth of a core. A tunnel
+    /// that drains closes this port, so that its successor can have it.
     #[arg(long, value_name = "TCP_ADDR")]
     http: Option<String>,
 }
 
+/// Closes the port when it is dropped.
+#[must_use]
+pub(crate) struct Serving(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+
+impl Drop for Serving {
+    fn drop(&mut self) {
+        if let Some((running, thread)) = self.0.take() {
+            drop(running);
+            let _ = thread.join();
+        }
+    }
+}
+
 impl Metrics {
     /// Serves from a thread of its own, so that a scrape never delays the connections.
-    pub(crate) fn start(&self) -> Result<(), Error> {
+    pub(crate) fn start(&self) -> Result<Serving, Error> {
         let Some(address) = &self.http else {
-            return Ok(());
+            return Ok(Serving(None));
         };
         let failed = |error| Error::new(Code::Other, format!("cannot serve HTTP: {error}"));
         let mut builder = tokio::runtime::Builder::new_current_thread();
@@ -48,8 +64,9 @@ impl Metrics {
             }));
         }
         drop(entered);
-        let serve = move || runtime.block_on(std::future::pending::<()>());
-        threads::spawn(serve).map(drop).map_err(failed)
+        let (running, stopped) = oneshot::channel();
+        let thread = threads::spawn(move || _ = runtime.block_on(stopped)).map_err(failed)?;
+        Ok(Serving(Some((running, thread))))
     }
 }
 
@@ -59,14 +76,33 @@ fn scrape() -> String {
     let start = Instant::now();
     last.take_if(|(expiry, _)| *expiry <= start);
     let (_, text) = last.get_or_insert_with(|| {
-        let text = render(&Monitor::process().totals());
+        let monitor = Monitor::process();
+        let text = render(&monitor.totals(), &monitor.peers());
         (Instant::now() + start.elapsed() * REUSE_FACTOR, text)
     });
     text.clone()
 }
 
-fn render(totals: &Totals) -> String {
+fn register_peers(registry: &mut Registry, peers: &[Peer]) {
+    let (silent, others): (Vec<_>, Vec<_>) = peers.iter().partition(|it| it.is_silent());
+    let rtt = others.iter().filter_map(|it| it.srtt).max();
+    let mut gauge = |name, help, value: f64| registry.register(name, help, ConstGauge::new(value));
+    gauge("peers", "Peers with open connections", peers.len() as f64);
+    gauge(
+        "silent_peers",
+        "Peers that have not answered for 5 s",
+        silent.len() as f64,
+    );
+    gauge(
+        "rtt_max_seconds",
+        "The highest smoothed RTT of a peer that answers, or 0",
+        rtt.unwrap_or_default().as_secs_f64(),
+    );
+}
+
+fn render(totals: &Totals, peers: &[Peer]) -> String {
     let mut registry = Registry::with_prefix("aqueduct");
+    register_peers(&mut registry, peers);
     let open = Family::<_, Gauge>::default();
     for (transport, count) in [("udp", totals.over_udp), ("tcp", totals.over_tcp)] {
         open.get_or_create(&[("transport", transport)])

@@ -13,7 +13,7 @@ pub(crate) struct Outage {
     ///
     /// The time can be from 1s to 720h. A server cannot tell a killed client from a sleeping one
     /// whose NAT rejects packets, so it keeps the connection for the whole time, unless another
-    /// client needs its place.
+    /// client needs its place or a tunnel client starts again.
     #[arg(long = "outage", value_name = "TIME", default_value = "1h", value_parser = parse)]
     outage_time: Duration,
 }

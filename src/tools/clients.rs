@@ -1,4 +1,5 @@
-//! A server's open connections. It ends those of a removed key, and silent ones at its limit.
+//! A server's open connections. It ends those of a removed key or a dead process, and silent ones at
+//! its limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -37,6 +38,8 @@ struct Client {
     peer: SocketAddr,
     /// Whether the connection carries an anonymous visitor of a public port.
     has_visitor: bool,
+    /// The ID of the client's process, if it has sent one.
+    run: Option<u128>,
     /// When the peer was last known to be there. It may have been heard since.
     heard_at: Duration,
 }
@@ -70,6 +73,7 @@ impl Clients {
             stream: stream.try_clone().ok()?,
             peer,
             has_visitor: false,
+            run: None,
             heard_at: self.start.elapsed(),
         };
         // Register before the check, so that a concurrent removal cannot miss the connection.
@@ -93,6 +97,17 @@ impl Clients {
         for id in Vec::from_iter(ended.map(|(id, _)| *id)) {
             open.remove(id);
         }
+    }
+
+    /// Resets the connections of a client's process with `code`, and returns their number.
+    pub fn end_run(&self, run: u128, code: u16) -> usize {
+        let mut open = self.open();
+        let ended = open.by_id.iter().filter(|(_, it)| it.run == Some(run));
+        let ended = Vec::from_iter(ended.map(|(id, _)| *id));
+        for client in ended.iter().filter_map(|id| open.remove(*id)) {
+            client.stream.abort(code);
+        }
+        ended.len()
     }
 
     fn end_if_removed(&self, stream: &Stream, peer: SocketAddr) -> bool {
@@ -174,6 +189,13 @@ impl Table {
 }
 
 impl Admitted {
+    /// Records the process that has opened the connection.
+    pub fn set_run(&self, run: u128) {
+        if let Some(client) = self.clients.open().by_id.get_mut(&self.id) {
+            client.run = Some(run);
+        }
+    }
+
     /// Records that the connection carries an anonymous visitor.
     pub fn mark_visitor(&self) {
         let mut open = self.clients.open();

@@ -38,6 +38,8 @@ mod process;
 mod remedies;
 #[cfg(target_os = "linux")]
 mod restart;
+#[cfg(target_os = "linux")]
+mod service;
 #[cfg(unix)]
 mod services;
 #[cfg(unix)]
@@ -148,7 +150,7 @@ fn nohup_is_respected_without_proc() {
     let sandbox = Sandbox::new();
     let (server, _) = sandbox.serve("tunnel serve 127.0.0.1:0 --to 127.0.0.1:1 --insecure");
     server.signal("HUP");
-    server.finish().expect(0, "");
+    server.finish().expect(130, "stopped by SIGHUP");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::tunnel::{open_through, pass, until_reset};
 
 /// Asserts that nothing happens to `stream` for `seconds`.
 #[track_caller]
-fn assert_quiet(mut stream: &TcpStream, seconds: u64) {
+pub(crate) fn assert_quiet(mut stream: &TcpStream, seconds: u64) {
     let time = Duration::from_secs(seconds);
     stream.set_read_timeout(Some(time)).unwrap();
     let read = stream.read(&mut [0]).map_err(|it| it.kind());
@@ -31,7 +31,7 @@ pub(crate) fn pause(time: Duration) {
     never.recv_timeout(time).unwrap_err();
 }
 
-fn serve(sandbox: &Sandbox, options: &str) -> (Process, SocketAddr, TcpListener) {
+pub(crate) fn serve(sandbox: &Sandbox, options: &str) -> (Process, SocketAddr, TcpListener) {
     let target = TcpListener::bind("127.0.0.1:0").unwrap();
     let to = target.local_addr().unwrap();
     let command = format!("tunnel serve 127.0.0.1:0 --to {to} {SERVER}{options}");
@@ -39,7 +39,7 @@ fn serve(sandbox: &Sandbox, options: &str) -> (Process, SocketAddr, TcpListener)
     (server, udp, target)
 }
 
-fn connect(sandbox: &Sandbox, udp: SocketAddr, options: &str) -> (Process, SocketAddr) {
+pub(crate) fn connect(sandbox: &Sandbox, udp: SocketAddr, options: &str) -> (Process, SocketAddr) {
     sandbox.serve(&format!(
         "tunnel connect {udp} --listen 127.0.0.1:0 {CLIENT}{options}"
     ))

@@ -46,8 +46,13 @@ impl Sandbox {
         self.start_as(Command::new(PROGRAM), arguments)
     }
 
-    pub(crate) fn start_as(&self, mut command: Command, arguments: &str) -> Process {
+    fn prepare(&self, command: &mut Command, arguments: &str) {
         command.args(arguments.split(' ')).current_dir(&self.0);
+        command.env("STATE_DIRECTORY", self.path("state"));
+    }
+
+    pub(crate) fn start_as(&self, mut command: Command, arguments: &str) -> Process {
+        self.prepare(&mut command, arguments);
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -87,7 +92,7 @@ impl Sandbox {
 
     pub(crate) fn start_logging_to(&self, stderr: Stdio, arguments: &str) -> Process {
         let mut command = Command::new(PROGRAM);
-        command.args(arguments.split(' ')).current_dir(&self.0);
+        self.prepare(&mut command, arguments);
         let child = command.stderr(stderr).spawn().unwrap();
         let stderr = mpsc::channel().1;
         Process { child, stderr }

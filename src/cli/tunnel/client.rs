@@ -17,27 +17,35 @@ use super::dialer::Dialer;
 use super::named::{self, Listeners, Named};
 use super::protocol::{Action, ServiceName};
 use super::reverse::{Announced, Reverse};
+use super::runs::{Earlier, Run};
 use super::service::{self, Service};
+use super::stop::Stop;
 use super::{ConnectOptions, pipe, request};
 use crate::error::{Code, Error, log};
+use crate::metrics::Serving;
 
 /// How long the first connections wait for the startup check, which takes a place at the server.
 const CHECK_WAIT: Duration = Duration::from_millis(250);
 
-pub(super) async fn run(flags: ConnectOptions) -> Result<(), Error> {
-    let (config, options) = (
-        flags.tcp.apply(flags.keys.config(&flags.server)?),
-        flags.options,
-    );
-    let dialer = Arc::new(Dialer::new(flags.server, config, options));
+pub(super) async fn run(flags: ConnectOptions, metrics: Serving) -> Result<(), Error> {
+    let config = flags.tcp.apply(flags.keys.config(&flags.server)?);
+    let options = flags.options;
     if let Some(name) = flags.stdio {
+        let dialer = Dialer::new(flags.server, config, options, None);
         return stdio(&dialer, &name.unwrap_or_default()).await;
     }
-    let (signals, targets) = (service::signals()?, named::targets(flags.to)?);
+    let (mut stop, targets) = (Stop::install()?, named::targets(flags.to)?);
     service::start_log()?;
     let listeners = Listeners::bind(&flags.listen)?;
     listeners.announce();
+    let (run, earlier) = begin_run(&flags.server).unzip();
+    let id = run.as_ref().map(|it| it.id);
+    let dialer = Arc::new(Dialer::new(flags.server, config, options, id));
     let (mut tasks, (announcements, announced)) = (JoinSet::new(), mpsc::channel(1));
+    if let Some(earlier) = earlier {
+        let dialer = dialer.clone();
+        tokio::spawn(async move { earlier.end_all(|run| dialer.end(run)).await });
+    }
     for name in BTreeSet::from_iter(flags.listen.into_iter().map(|it| it.name)) {
         let dialer = dialer.clone();
         tasks.spawn(async move {
@@ -63,8 +71,23 @@ pub(super) async fn run(flags: ConnectOptions) -> Result<(), Error> {
         dialer,
         _tasks: tasks,
     };
-    service::run(signals, client, options.max_connections(), options).await;
-    Ok(())
+    let limit = options.max_connections();
+    let is_drained = service::run(&mut stop, metrics, client, limit, options).await;
+    // The resets of other connections may be lost, so the next run repeats them.
+    if let Some(run) = run.filter(|_| is_drained) {
+        run.finish();
+    }
+    stop.into_result()
+}
+
+fn begin_run(server: &str) -> Option<(Run, Earlier)> {
+    let warn = |error: &io::Error| {
+        log(format_args!(
+            "warning: if this client is killed, the server keeps its connections for --outage; \
+             set STATE_DIRECTORY to a writable directory: {error}"
+        ));
+    };
+    Run::begin(server).inspect_err(warn).ok()
 }
 
 /// Finds a wrong key or name before a program needs the tunnel.

@@ -9,7 +9,7 @@ use aqueduct::tokio::{Endpoint, Stream};
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 use super::connects::Connects;
-use super::protocol::{Action, Request, ServiceName};
+use super::protocol::{Action, Request, RunId, ServiceName};
 use super::retry::Progress;
 use super::service::{self, Options};
 use super::{pipe, request};
@@ -26,6 +26,7 @@ const DESCRIPTORS_PER_OWN_SOCKET: usize = 32;
 /// low for that, further connections share one socket per address family.
 pub(super) struct Dialer {
     server: Arc<Name>,
+    run: Option<RunId>,
     own_sockets: Semaphore,
     shared: Arc<Shared>,
     progress: Progress,
@@ -38,13 +39,19 @@ struct Shared {
 }
 
 impl Dialer {
-    pub(super) fn new(server: String, config: Config, options: Options) -> Self {
+    pub(super) fn new(
+        server: String,
+        config: Config,
+        options: Options,
+        run: Option<RunId>,
+    ) -> Self {
         let (descriptors, limit) = (service::descriptors(), options.max_connections());
         let own_sockets = (descriptors.saturating_sub(limit) / SOCKETS_PER_CONNECTION)
             .max(descriptors / DESCRIPTORS_PER_OWN_SOCKET)
             .clamp(1, Semaphore::MAX_PERMITS);
         Dialer {
             server: Name::new(server),
+            run,
             own_sockets: Semaphore::new(own_sockets),
             shared: Arc::new(Shared {
                 config: options.client_config(config),
@@ -65,10 +72,26 @@ impl Dialer {
         // Box the future, so that its memory is freed once the connection is open.
         let (mut stream, permit) =
             Box::pin(self.connect(matches!(action, Action::Connect))).await?;
-        let name = name.clone();
-        let sent = request::send(&mut stream, &Request { action, name }).await;
+        let (run, name) = (self.run, name.clone());
+        let sent = request::send(&mut stream, Request { run, action, name }).await;
         sent.map_err(|error| Error::lost(pipe::explain(Some(&stream), error)))?;
         Ok((stream, permit))
+    }
+
+    /// Has the server reset the connections of a dead run. An older server cannot.
+    pub(super) async fn end(&self, run: RunId) -> Result<(), Error> {
+        let (mut stream, _permit) = self.connect(false).await?;
+        let (run, action, name) = (Some(run), Action::End, ServiceName::default());
+        let ended = async {
+            stream.set_zero_linger()?;
+            if request::has_runs(&stream)? {
+                request::send(&mut stream, Request { run, action, name }).await?;
+                request::confirmation(&mut stream).await?;
+                stream.set_linger(None)?;
+            }
+            Ok(())
+        };
+        ended.await.map_err(Error::lost)
     }
 
     /// Only forward connections wait for each other, because the server limits the reverse ones.

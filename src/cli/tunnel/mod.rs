@@ -15,10 +15,12 @@ mod protocol;
 mod request;
 mod retry;
 mod reverse;
+mod runs;
 mod server;
 mod service;
 pub(crate) mod single;
 pub(crate) mod stdio;
+mod stop;
 mod waiting;
 
 use std::path::PathBuf;
@@ -51,6 +53,11 @@ pub(crate) enum Command {
     ///
     /// A listening client checks its keys and names at startup. It warns of a failure, and keeps
     /// running. A connect that times out while others succeed is tried up to 6 times.
+    ///
+    /// A client that starts makes the server reset the connections of its dead predecessors. For
+    /// that, it locks an empty file in aqueduct-tunnel, below $STATE_DIRECTORY, $XDG_STATE_HOME,
+    /// %LOCALAPPDATA% or ~/.local/state. A predecessor had the same directory, host name and UDP_ADDR.
+    /// This does not apply to --stdio.
     ///
     /// When a connection takes over 2 s to open, the client opens at most 64 at once, plus as many
     /// as it has opened in the last 2 s. Further ones wait, and the newest go first, so that an
@@ -135,29 +142,30 @@ pub(crate) struct ConnectOptions {
 }
 
 pub(crate) fn run(command: Command) -> Result<(), Error> {
-    match &command {
+    let metrics = match &command {
         Command::Serve(flags) => flags.metrics.start()?,
         Command::Connect(flags) => flags.metrics.start()?,
-    }
+    };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
     let runtime = runtime.map_err(|error| Error::new(Code::Other, error))?;
     runtime.block_on(async {
         match command {
-            Command::Serve(flags) => server::run(flags).await,
-            Command::Connect(flags) => client::run(flags).await,
+            Command::Serve(flags) => server::run(flags, metrics).await,
+            Command::Connect(flags) => client::run(flags, metrics).await,
         }
     })
 }
 
 #[cfg(fuzzing)]
 pub(super) fn check_parsers(bytes: &[u8]) {
-    let framed = bytes
-        .split_first_chunk()
-        .and_then(|(header, rest)| rest.get(..protocol::Request::body_len(*header)?));
-    let body = framed.unwrap_or(bytes);
-    if let Some(request) = protocol::Request::decode(body) {
+    let Some((header, rest)) = bytes.split_first_chunk() else {
+        return;
+    };
+    let body = protocol::Request::body_len(*header).and_then(|len| rest.get(..len));
+    let body = body.unwrap_or(rest);
+    if let Some(request) = protocol::Request::decode(*header, body) {
         assert_eq!(&request.encode()[protocol::HEADER..], body);
         assert!(!request.name.prefix().contains(char::is_control));
     }

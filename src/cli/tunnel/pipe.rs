@@ -28,6 +28,8 @@ pub(super) const UNKNOWN_PORT: u16 = 261;
 pub(super) const REPLACED: u16 = 262;
 /// The code for a request that the server cannot decode.
 pub(super) const BAD_REQUEST: u16 = 263;
+/// The code for the connections of a process that a newer client has found dead.
+pub(super) const RUN_ENDED: u16 = 265;
 
 const BUFFER_BYTES: usize = 64 << 10;
 /// After one stream is reset, the data already received from it is still forwarded to the other
@@ -104,6 +106,7 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
         Some(UNKNOWN_PORT) => "the tunnel server has no such --listen with this key as its --owner",
         Some(REPLACED) => "another client has taken over the server's port",
         Some(BAD_REQUEST) => "the tunnel server does not understand the request",
+        Some(RUN_ENDED) => "another client has a copy of this one's state directory and host name",
         Some(KEY_REMOVED) => KEY_REMOVED_TEXT,
         // This client has reset the stream, and `error` names the kind of server.
         Some(WRONG_SERVER) => return error,

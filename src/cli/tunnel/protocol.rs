@@ -1,4 +1,4 @@
-//! The request that starts a connection in version 2 of the tunnel protocol
+//! The request that starts a connection in versions 2 and 3 of the tunnel protocol
 //! (`docs/spec/TUNNEL.md`).
 //!
 //! Version 1 carries only the program's bytes, so nothing in the stream can announce a later one.
@@ -8,13 +8,15 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 /// The highest version that this side supports.
-pub(super) const VERSION: u16 = 2;
+pub(super) const VERSION: u16 = 3;
+/// The first version whose requests can have a [`RunId`].
+pub(super) const VERSION_WITH_RUNS: u8 = 3;
 /// The datagram limits that announce a version with requests. Any other limit means version 1.
 pub(super) const VERSIONS: RangeInclusive<usize> = 2..=63;
-/// The size of the preface and the length of the body.
-pub(super) const HEADER: usize = PREFACE.len() + 1;
+/// The size of the preface, the version and the length of the body.
+pub(super) const HEADER: usize = PREFACE.len() + 2;
 
-const PREFACE: [u8; 8] = *b"aqtunl\x00\x02";
+const PREFACE: [u8; 7] = *b"aqtunl\x00";
 const NAME_MAX: usize = 64;
 
 /// The name of a service, which is safe to print. The default is the unnamed service.
@@ -49,8 +51,15 @@ impl fmt::Display for ServiceName {
     }
 }
 
+/// Identifies one process of a client. It is random and secret, so no other client can end its
+/// connections.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct RunId(pub(super) u128);
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Request {
+    /// A request without one has the form of version 2.
+    pub(super) run: Option<RunId>,
     pub(super) action: Action,
     pub(super) name: ServiceName,
 }
@@ -65,28 +74,40 @@ pub(super) enum Action {
     Listen,
     /// Carry the announced TCP connection with this ID.
     Accept(u64),
+    /// Reset all connections of the request's run, which is dead.
+    End,
 }
 
 impl Request {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut body = match self.action {
+        let version = self.run.map_or(2, |_| VERSION_WITH_RUNS);
+        let mut body = Vec::from_iter(self.run.into_iter().flat_map(|it| it.0.to_be_bytes()));
+        body.extend(match self.action {
             Action::Connect => vec![1],
             Action::Check => vec![2],
             Action::Listen => vec![3],
             Action::Accept(id) => [&[4][..], &id.to_be_bytes()].concat(),
-        };
+            Action::End => vec![5],
+        });
         body.extend_from_slice(self.name.0.as_bytes());
         let len = u8::try_from(body.len()).expect("no name is longer than NAME_MAX");
-        [&PREFACE[..], &[len], &body].concat()
+        [&PREFACE[..], &[version, len], &body].concat()
     }
 
     /// Returns the length of the body that follows `header`.
     pub(super) fn body_len(header: [u8; HEADER]) -> Option<usize> {
-        let [preface @ .., len] = header;
-        (preface == PREFACE).then_some(len.into())
+        let [preface @ .., version, len] = header;
+        (preface == PREFACE && matches!(version, 2 | VERSION_WITH_RUNS)).then_some(len.into())
     }
 
-    pub(super) fn decode(body: &[u8]) -> Option<Self> {
+    pub(super) fn decode(header: [u8; HEADER], body: &[u8]) -> Option<Self> {
+        let (run, body) = match header {
+            [.., VERSION_WITH_RUNS, _] => {
+                let (run, rest) = body.split_first_chunk()?;
+                (Some(RunId(u128::from_be_bytes(*run))), rest)
+            }
+            _ => (None, body),
+        };
         let (action, name) = match body.split_first()? {
             (1, name) => (Action::Connect, name),
             (2, name) => (Action::Check, name),
@@ -95,10 +116,11 @@ impl Request {
                 let (id, name) = rest.split_first_chunk()?;
                 (Action::Accept(u64::from_be_bytes(*id)), name)
             }
+            (5, name) if run.is_some() => (Action::End, name),
             _ => return None,
         };
         let name = ServiceName::parse(std::str::from_utf8(name).ok()?)?;
-        Some(Request { action, name })
+        Some(Request { run, action, name })
     }
 }
 
@@ -108,21 +130,26 @@ mod tests {
 
     #[test]
     fn request_has_the_documented_bytes() {
-        let request = Request {
-            action: Action::Accept(258),
-            name: ServiceName::parse("web").unwrap(),
-        };
-        let bytes = request.encode();
-        assert_eq!(bytes, b"aqtunl\0\x02\x0c\x04\0\0\0\0\0\0\x01\x02web");
-        let (header, body) = bytes.split_first_chunk().unwrap();
-        assert_eq!(Request::body_len(*header), Some(body.len()));
-        assert_eq!(Request::decode(body), Some(request));
+        let end = [&b"aqtunl\0\x03\x11"[..], &[0; 15], b"\x07\x05"].concat();
+        let accept = b"aqtunl\0\x02\x0c\x04\0\0\0\0\0\0\x01\x02web".to_vec();
+        for (run, action, name, bytes) in [
+            (None, Action::Accept(258), "web", accept),
+            (Some(RunId(7)), Action::End, "", end),
+        ] {
+            let name = ServiceName::parse(name).unwrap();
+            let request = Request { run, action, name };
+            assert_eq!(request.encode(), bytes);
+            let (header, body) = bytes.split_first_chunk().unwrap();
+            assert_eq!(Request::body_len(*header), Some(body.len()));
+            assert_eq!(Request::decode(*header, body), Some(request));
+        }
     }
 
     #[test]
     fn malformed_requests_are_rejected() {
+        let (second, third) = (*b"aqtunl\0\x02\0", *b"aqtunl\0\x03\0");
         let named = |len| [vec![1], vec![b'n'; len]].concat();
-        assert!(Request::decode(&named(NAME_MAX)).is_some());
+        assert!(Request::decode(second, &named(NAME_MAX)).is_some());
         for body in [
             &named(NAME_MAX + 1)[..],
             b"",
@@ -130,8 +157,9 @@ mod tests {
             b"\x04id",
             b"\x01\x1b",
         ] {
-            assert_eq!(Request::decode(body), None);
+            assert_eq!(Request::decode(second, body), None);
         }
-        assert_eq!(Request::body_len(*b"aqtunl\0\x03\x01"), None);
+        assert_eq!(Request::decode(third, &[1; 16]), None);
+        assert_eq!(Request::body_len(*b"aqtunl\0\x04\x01"), None);
     }
 }

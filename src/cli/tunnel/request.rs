@@ -6,14 +6,23 @@ use aqueduct::tokio::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::pipe;
-use super::protocol::{Action, HEADER, Request, ServiceName, VERSIONS};
+use super::protocol::{Action, HEADER, Request, ServiceName, VERSION_WITH_RUNS, VERSIONS};
 use crate::transport::Server;
 
 /// Returns whether the peer has announced version 2 or later in the handshake.
 pub(super) fn is_supported(stream: &Stream) -> io::Result<bool> {
+    Ok(version(stream)? > 1)
+}
+
+pub(super) fn has_runs(stream: &Stream) -> io::Result<bool> {
+    Ok(version(stream)? >= VERSION_WITH_RUNS.into())
+}
+
+/// Returns the peer's highest version.
+fn version(stream: &Stream) -> io::Result<usize> {
     match (stream.datagram_len_max(), stream.failure()) {
-        (Some(limit), _) => Ok(VERSIONS.contains(&limit)),
-        (None, None) => Ok(false),
+        (Some(limit), _) if VERSIONS.contains(&limit) => Ok(limit),
+        (Some(_), _) | (None, None) => Ok(1),
         // A failed connection no longer tells the peer's limit.
         (None, Some(_)) => Err(stream
             .take_error()?
@@ -22,9 +31,12 @@ pub(super) fn is_supported(stream: &Stream) -> io::Result<bool> {
 }
 
 /// Sends `request`. A server of version 1 would pass it on to its target, and so gets nothing.
-pub(super) async fn send(stream: &mut Stream, request: &Request) -> io::Result<()> {
+pub(super) async fn send(stream: &mut Stream, mut request: Request) -> io::Result<()> {
     stream.set_zero_linger()?;
     Server::Tunnel.check(stream.blocking())?;
+    if !has_runs(stream)? {
+        request.run = None;
+    }
     if is_supported(stream)? {
         return stream.write_all(&request.encode()).await;
     }
@@ -39,19 +51,23 @@ pub(super) async fn send(stream: &mut Stream, request: &Request) -> io::Result<(
 pub(super) async fn read(stream: &mut Stream) -> io::Result<Request> {
     if !is_supported(stream)? {
         let (action, name) = (Action::Connect, ServiceName::default());
-        return Ok(Request { action, name });
+        return Ok(Request {
+            run: None,
+            action,
+            name,
+        });
     }
     let mut header = [0; HEADER];
     stream.read_exact(&mut header).await?;
     let mut body = vec![0; Request::body_len(header).unwrap_or(0)];
     stream.read_exact(&mut body).await?;
-    Request::decode(&body).ok_or_else(|| {
+    Request::decode(header, &body).ok_or_else(|| {
         stream.abort(pipe::BAD_REQUEST);
         io::Error::new(ErrorKind::InvalidData, "its request is malformed")
     })
 }
 
-/// Tells the client that its `Check` or `Listen` request is granted.
+/// Tells the client that its `Check`, `Listen` or `End` request is granted.
 pub(super) async fn confirm(stream: &mut Stream) -> io::Result<()> {
     stream.write_u8(0).await
 }

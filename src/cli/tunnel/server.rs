@@ -14,22 +14,24 @@ use super::named::{self, Listeners, Named, Target};
 use super::ports::{self, Port};
 use super::protocol::{Action, Request, ServiceName};
 use super::service::{self, Service, require_room};
+use super::stop::Stop;
 use super::{ServeOptions, pipe, request};
 use crate::address::accept_any;
 use crate::clients::Clients;
 use crate::error::{Code, Error, log};
+use crate::metrics::Serving;
 
 /// Connections to the ports of `--listen` may not use the last 1/16 of the connection limit. To
 /// serve one of them, the tunnel client must open a further connection to this server, and that
 /// would be refused if they had used up the limit.
 const RESERVE_DIVISOR: usize = 16;
 
-pub(super) async fn run(flags: ServeOptions) -> Result<(), Error> {
+pub(super) async fn run(flags: ServeOptions, metrics: Serving) -> Result<(), Error> {
     let ServeOptions { options, keys, .. } = flags;
     service::start_log()?;
     let (config, clients) = keys.load(|line| log(line))?;
     let config = options.server_config(flags.tcp.apply(config));
-    let signals = service::signals()?;
+    let mut stop = Stop::install()?;
     let services = Arc::new(Services {
         clients,
         targets: named::targets(flags.to)?,
@@ -60,8 +62,8 @@ pub(super) async fn run(flags: ServeOptions) -> Result<(), Error> {
         let text = format!("a limit of {limit} connections leaves none for --listen");
         return Err(Error::new(Code::Usage, text));
     }
-    service::run(signals, server, limit, options).await;
-    Ok(())
+    service::run(&mut stop, metrics, server, limit, options).await;
+    stop.into_result()
 }
 
 struct Server {
@@ -152,10 +154,14 @@ impl Services {
             return Ok(());
         };
         remote.set_zero_linger().map_err(Error::lost)?;
-        let Request { action, name } = match request::read(&mut remote).await {
+        let Request { run, action, name } = match request::read(&mut remote).await {
             Ok(request) => request,
             Err(error) => return pipe::unless_routine(error).map_err(Error::lost),
         };
+        // A control connection stays until the next replaces it, so that its visitors keep waiting.
+        if let (Some(run), Action::Connect | Action::Accept(_)) = (run, action) {
+            admitted.set_run(run.0);
+        }
         let result = match action {
             Action::Connect => {
                 let connected = self.target(&name, &remote)?.connect().await;
@@ -177,6 +183,16 @@ impl Services {
             Action::Accept(id) => {
                 self.port(&name, &remote)?.accept(id, remote, admitted);
                 Ok(())
+            }
+            Action::End => {
+                let count = run.map_or(0, |it| self.clients.end_run(it.0, pipe::RUN_ENDED));
+                if count > 0 {
+                    log(format_args!(
+                        "{peer}: reset the connections of its predecessor ({count})"
+                    ));
+                }
+                let confirmed = request::confirm(&mut remote).await;
+                confirmed.and(remote.set_linger(None))
             }
         };
         result.or_else(pipe::unless_routine).map_err(Error::lost)

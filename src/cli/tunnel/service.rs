@@ -11,8 +11,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::protocol::VERSION;
+use super::stop::Stop;
 use crate::backoff::Backoff;
 use crate::error::{Code, Error, log};
+use crate::metrics::Serving;
 use crate::outage::Outage;
 use crate::stderr::{self, Stderr};
 use crate::units::parse_duration;
@@ -47,10 +49,11 @@ pub(crate) struct Options {
     /// so cannot fail over to another.
     #[arg(long, value_name = "COUNT", default_value_t = 4_096, value_parser = clap::value_parser!(u32).range(1..))]
     max_connections: u32,
-    /// After SIGTERM or Ctrl-C, how long open connections may continue
+    /// After SIGTERM, SIGHUP or Ctrl-C, how long open connections may continue
     ///
     /// New connections are refused meanwhile, and a second signal ends the wait. The port of a
-    /// server's --tcp closes at once, so a health check fails.
+    /// server's --tcp closes at once, so a health check fails. The exit code is 130 after SIGHUP, and
+    /// otherwise 0. Keep the time short if a supervisor starts the next process only after this one.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     drain: Duration,
     #[command(flatten)]
@@ -128,12 +131,13 @@ pub(super) fn require_room(has_room: bool, limit: usize) -> Result<(), String> {
     }
 }
 
-/// Logs the library's events too, and keeps a blocked stderr from stalling the connections.
+/// Logs the library's events and silent peers too, and keeps a blocked stderr from stalling the connections.
 pub(super) fn start_log() -> Result<(), Error> {
     crate::logging::add_time();
     crate::logging::show_events_on(|| Stderr);
     let started = stderr::write_in_background();
-    started.map_err(|error| Error::new(Code::Other, format!("cannot start a thread: {error}")))
+    started.map_err(|error| Error::new(Code::Other, format!("cannot start a thread: {error}")))?;
+    crate::silence::watch(|line| log(line))
 }
 
 /// Returns a channel with a message for each SIGINT, SIGTERM or SIGHUP.
@@ -149,18 +153,20 @@ pub(crate) fn signals() -> Result<mpsc::Receiver<()>, Error> {
     Ok(receiver)
 }
 
-/// Serves up to `limit` connections at a time, until a signal arrives.
+/// Serves up to `limit` connections at a time, until a signal arrives. Returns whether they have all
+/// ended by themselves.
 pub(super) async fn run(
-    mut signals: mpsc::Receiver<()>,
+    stop: &mut Stop,
+    metrics: Serving,
     mut service: impl Service,
     limit: usize,
     options: Options,
-) {
+) -> bool {
     let (mut tasks, mut backoff) = (JoinSet::new(), Backoff::default());
     loop {
         let accepted = tokio::select! {
             biased;
-            _ = signals.recv() => break,
+            () = stop.wait() => break,
             Some(_) = tasks.join_next() => continue,
             accepted = service.accept() => accepted,
         };
@@ -188,7 +194,8 @@ pub(super) async fn run(
             }
         }
     }
-    drop(service);
+    // A successor needs all ports.
+    drop((metrics, service));
     if !tasks.is_empty() {
         log(format_args!(
             "draining: waiting up to {:?} for the open connections ({})",
@@ -198,13 +205,15 @@ pub(super) async fn run(
     }
     tokio::select! {
         _ = timeout(options.drain, async { while tasks.join_next().await.is_some() {} }) => {}
-        _ = signals.recv() => {}
+        () = stop.wait() => {}
     }
-    if !tasks.is_empty() {
+    let is_drained = tasks.is_empty();
+    if !is_drained {
         log(format_args!(
             "resetting the open connections ({})",
             tasks.len()
         ));
     }
     tasks.shutdown().await;
+    is_drained
 }

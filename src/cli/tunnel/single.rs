@@ -29,7 +29,15 @@ pub(crate) async fn connect(
 ) -> io::Result<Stream> {
     let mut stream = Stream::connect_with(to, &service::client_config(config, outage)).await?;
     let (action, name) = (Action::Connect, ServiceName::default());
-    request::send(&mut stream, &Request { action, name }).await?;
+    request::send(
+        &mut stream,
+        Request {
+            run: None,
+            action,
+            name,
+        },
+    )
+    .await?;
     Ok(stream)
 }
 

@@ -28,6 +28,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CHECKS: u32 = 24;
 /// The timeout for each step of reporting a failure to the sender, and for closing the stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the transfers get to end after a signal, so that a silent sender cannot delay a restart.
+/// A transfer may be cut off at any point, because a file gets its name only when it is durable.
+const STOP_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long to wait for the ACK of a FIN that the sender does not need.
 const LAST_ACK: Duration = Duration::from_secs(1);
 /// The most bytes to read and discard after reporting a failure, before closing the stream.
@@ -112,15 +115,18 @@ impl Receiver {
                 }
                 Event::Accepted(stream, peer) => self.refuse(&stream, peer),
                 // The sender's thread has reported any failure.
-                Event::Finished(_) => {
-                    active -= 1;
-                    if active == 0 && self.interrupt.is_requested() {
-                        break;
-                    }
-                }
+                Event::Finished(_) => active -= 1,
                 Event::Failed(failure) => return Err(failure),
-                Event::Interrupted if active == 0 => break,
-                Event::Interrupted | Event::Barrier { .. } => {}
+                Event::Interrupted => break,
+                Event::Barrier { .. } => {}
+            }
+        }
+        let stopping = Stopwatch::start();
+        while active > 0 && stopping.elapsed() < STOP_TIMEOUT {
+            match events.recv_timeout(STOP_TIMEOUT.saturating_sub(stopping.elapsed())) {
+                Ok(Event::Finished(_)) => active -= 1,
+                Ok(Event::Accepted(stream, _)) => stream.abort(0),
+                _ => {}
             }
         }
         Err(Failure::Interrupted)
@@ -209,7 +215,7 @@ impl Receiver {
         let (receiver, finished, handle) = (self.clone(), events.clone(), stream.try_clone());
         let started = thread::Builder::new().spawn(move || {
             let mut total = Total::start();
-            let result = receiver.session(stream, Some(admitted), &mut |arrival| {
+            let result = receiver.receive(&stream, &mut |arrival| {
                 total.add(arrival);
                 (report.file)(&receiver.terminal, peer, arrival);
             });
@@ -218,6 +224,8 @@ impl Receiver {
             if let (Err(failure), false) = (&result, once) {
                 receiver.terminal.problem(&format!("{peer}: {failure}"));
             }
+            // The lines come first, because a receiver that stops does not wait for the close.
+            close(stream, Some(admitted), &result);
             // The main thread may have ended already.
             let _ = finished.send(Event::Finished(result));
         });
@@ -241,8 +249,13 @@ impl Receiver {
         admitted: Option<Admitted>,
         arrived: &mut dyn FnMut(&Arrival),
     ) -> Result<(), Failure> {
-        let result = self.files(&stream, arrived);
-        let result = result.map_err(|failure| {
+        let result = self.receive(&stream, arrived);
+        close(stream, admitted, &result);
+        result
+    }
+
+    fn receive(&self, stream: &Stream, arrived: &mut dyn FnMut(&Arrival)) -> Result<(), Failure> {
+        self.files(stream, arrived).map_err(|failure| {
             if self.interrupt.is_requested() {
                 Failure::Interrupted
             } else if let (Failure::PeerGone { doing, .. }, Some(KEY_REMOVED)) =
@@ -253,19 +266,7 @@ impl Receiver {
             } else {
                 failure
             }
-        });
-        match &result {
-            // There is nothing to report if the sender is gone, or knows of the failure.
-            Ok(())
-            | Err(Failure::PeerGone { .. } | Failure::AtPeer { .. } | Failure::Incomplete { .. }) =>
-                {}
-            // If the report cannot be sent, the sender is gone. The caller still gets the failure.
-            Err(failure) => drop(report_failure(&stream, failure)),
-        }
-        // Only the last handle resets a stream that has unread data.
-        drop(admitted);
-        transport::close(stream, CLOSE_TIMEOUT);
-        result
+        })
     }
 
     fn files(&self, stream: &Stream, arrived: &mut dyn FnMut(&Arrival)) -> Result<(), Failure> {
@@ -292,6 +293,20 @@ impl Receiver {
         result?;
         self.not_interrupted()
     }
+}
+
+/// Closes the stream, after trying to report a failure to the sender.
+fn close(stream: Stream, admitted: Option<Admitted>, result: &Result<(), Failure>) {
+    match result {
+        // There is nothing to report if the sender is gone, or knows of the failure.
+        Ok(())
+        | Err(Failure::PeerGone { .. } | Failure::AtPeer { .. } | Failure::Incomplete { .. }) => {}
+        // If the report cannot be sent, the sender is gone. The caller still gets the failure.
+        Err(failure) => drop(report_failure(&stream, failure)),
+    }
+    // Only the last handle resets a stream that has unread data.
+    drop(admitted);
+    transport::close(stream, CLOSE_TIMEOUT);
 }
 
 fn accept(listener: &Listener, events: &Sender<Event>) {
