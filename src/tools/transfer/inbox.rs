@@ -85,13 +85,18 @@ impl Inbox {
 
     /// Replaces the failure of an entry with that of its topmost missing directory, if it has one.
     pub(super) fn root_cause(&self, failure: Failure) -> Failure {
-        let (Failure::Target { path, .. } | Failure::Update { path, .. }) = &failure else {
-            return failure;
+        let (path, skipped) = match &failure {
+            // The entry may itself be the directory.
+            Failure::Update { path, source } if source.kind() == io::ErrorKind::NotFound => {
+                (path, 0)
+            }
+            Failure::Target { path, .. } | Failure::Update { path, .. } => (path, 1),
+            _ => return failure,
         };
         let inbox = self.directory.path();
         let directories = path
             .ancestors()
-            .skip(1)
+            .skip(skipped)
             .take_while(|it| it.starts_with(&inbox));
         let missing = directories.filter_map(|it| Some((it.to_owned(), it.metadata().err()?)));
         let topmost = missing.last();
