@@ -73,6 +73,10 @@ impl ServerKeys {
 }
 
 impl ClientKeys {
+    pub(crate) fn file(&self) -> Option<&Path> {
+        self.key.as_deref()
+    }
+
     /// Returns the configuration for a connection to `server`, which has the form `HOST:PORT`.
     pub(crate) fn config(&self, server: &str) -> Result<Config, Error> {
         let host = server.rsplit_once(':').map_or(server, |it| it.0);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use super::protocol::{Action, ServiceName};
 use super::reverse::{Announced, Reverse};
 use super::runs::{Earlier, Run};
 use super::service::{self, Service};
-use super::stop::Stop;
+use super::stop::{self, Stop};
 use super::{ConnectOptions, pipe, request};
 use crate::error::{Code, Error, log};
 use crate::metrics::Serving;
@@ -38,7 +39,7 @@ pub(super) async fn run(flags: ConnectOptions, metrics: Serving) -> Result<(), E
     service::start_log()?;
     let listeners = Listeners::bind(&flags.listen)?;
     listeners.announce();
-    let (run, earlier) = begin_run(&flags.server).unzip();
+    let (run, earlier) = begin_run(&flags.server, flags.keys.file()).unzip();
     let id = run.as_ref().map(|it| it.id);
     let dialer = Arc::new(Dialer::new(flags.server, config, options, id));
     let (mut tasks, (announcements, announced)) = (JoinSet::new(), mpsc::channel(1));
@@ -80,14 +81,14 @@ pub(super) async fn run(flags: ConnectOptions, metrics: Serving) -> Result<(), E
     stop.into_result()
 }
 
-fn begin_run(server: &str) -> Option<(Run, Earlier)> {
+fn begin_run(server: &str, key: Option<&Path>) -> Option<(Run, Earlier)> {
     let warn = |error: &io::Error| {
         log(format_args!(
             "warning: if this client is killed, the server keeps its connections for --outage; \
              set STATE_DIRECTORY to a writable directory: {error}"
         ));
     };
-    Run::begin(server).inspect_err(warn).ok()
+    Run::begin(server, key).inspect_err(warn).ok()
 }
 
 /// Finds a wrong key or name before a program needs the tunnel.
@@ -163,7 +164,7 @@ impl Service for Client {
 }
 
 async fn stdio(dialer: &Dialer, name: &ServiceName) -> Result<(), Error> {
-    let mut signals = service::signals()?;
+    let mut signals = stop::signals()?;
     let session = async {
         let (remote, _permit) = dialer.open(Action::Connect, name).await?;
         let result = super::stdio::carry(&remote).await;

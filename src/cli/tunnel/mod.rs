@@ -27,7 +27,7 @@ use std::path::PathBuf;
 
 use self::named::Named;
 use self::protocol::ServiceName;
-pub(crate) use self::service::signals;
+pub(crate) use self::stop::signals;
 use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};
@@ -56,8 +56,8 @@ pub(crate) enum Command {
     ///
     /// A client that starts makes the server reset the connections of its dead predecessors. For
     /// that, it locks an empty file in aqueduct-tunnel, below $STATE_DIRECTORY, $XDG_STATE_HOME,
-    /// %LOCALAPPDATA% or ~/.local/state. A predecessor had the same directory, host name and UDP_ADDR.
-    /// This does not apply to --stdio.
+    /// %LOCALAPPDATA% or ~/.local/state. A predecessor had the same directory, host name,
+    /// UDP_ADDR and path of --key. This does not apply to --stdio.
     ///
     /// When a connection takes over 2 s to open, the client opens at most 64 at once, plus as many
     /// as it has opened in the last 2 s. Further ones wait, and the newest go first, so that an

@@ -28,25 +28,30 @@ pub(super) struct Run {
     lock: File,
 }
 
-/// The files of the runs with the same host and server that existed when this one began.
+/// The files of the runs with the same host, server and key file that existed when this one began.
 pub(super) struct Earlier(Vec<(RunId, PathBuf)>);
 
 impl Run {
-    pub(super) fn begin(server: &str) -> io::Result<(Run, Earlier)> {
+    pub(super) fn begin(server: &str, key: Option<&Path>) -> io::Result<(Run, Earlier)> {
+        let key = key
+            .map(std::path::absolute)
+            .transpose()?
+            .unwrap_or_default();
+        // Hosts may share a home directory, and a network file system drops a sleeping host's locks.
+        // An address may lead to another server in another network namespace.
+        let scope = format!("{} {server} {}", host_name(), key.display());
         let directory = state_directory().ok_or(io::Error::other("there is no home directory"))?;
         let directory = directory.join("aqueduct-tunnel");
         let explain = |error| io::Error::other(format!("{}: {error}", directory.display()));
-        Run::begin_in(&directory, &host_name(), server).map_err(explain)
+        Run::begin_in(&directory, &scope).map_err(explain)
     }
 
-    fn begin_in(directory: &Path, host: &str, server: &str) -> io::Result<(Run, Earlier)> {
+    fn begin_in(directory: &Path, scope: &str) -> io::Result<(Run, Earlier)> {
         let mut builder = DirBuilder::new();
         #[cfg(unix)]
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
         builder.recursive(true).create(directory)?;
-        // Hosts may share a home directory, and a network file system drops a sleeping host's locks.
-        let scope = crc32fast::hash(format!("{host} {server}").as_bytes());
-        let prefix = format!("v1-{scope:08x}-");
+        let prefix = format!("v1-{:08x}-", crc32fast::hash(scope.as_bytes()));
         let earlier = fs::read_dir(directory)?.flatten().filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
             let id = u128::from_str_radix(name.strip_prefix(&prefix)?, 16).ok()?;
@@ -128,14 +133,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_runs_of_this_host_and_server_are_ended_until_that_succeeds() {
+    async fn only_runs_of_the_same_scope_are_ended_until_that_succeeds() {
         let directory = tempfile::tempdir().unwrap();
-        let begin = |host, server| Run::begin_in(directory.path(), host, server).unwrap();
+        let begin = |scope| Run::begin_in(directory.path(), scope).unwrap();
         // The name that a run with the ID 7 has left in version 1 of the format.
-        let stored = "v1-1adfff42-00000000000000000000000000000007";
+        let stored = "v1-40ad90c4-00000000000000000000000000000007";
         File::create(directory.path().join(stored)).unwrap();
-        drop([begin("other", "db:4000"), begin("here", "web:4000")]);
-        let ((_own, earlier), asked) = (begin("here", "db:4000"), RefCell::new(Vec::new()));
+        drop(begin("other db:4000 /key"));
+        let ((_own, earlier), asked) = (begin("here db:4000 /key"), RefCell::new(Vec::new()));
         let fail_once = async |id| {
             asked.borrow_mut().push(id);
             match asked.borrow().len() {
@@ -145,6 +150,6 @@ mod tests {
         };
         earlier.end_all(fail_once).await;
         assert_eq!(asked.into_inner(), [RunId(7); 2]);
-        assert_eq!(directory.path().read_dir().unwrap().count(), 3);
+        assert_eq!(directory.path().read_dir().unwrap().count(), 2);
     }
 }

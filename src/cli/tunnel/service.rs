@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use aqueduct::tokio::Stream;
 use aqueduct::{Config, Keepalive};
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -138,19 +137,6 @@ pub(super) fn start_log() -> Result<(), Error> {
     let started = stderr::write_in_background();
     started.map_err(|error| Error::new(Code::Other, format!("cannot start a thread: {error}")))?;
     crate::silence::watch(|line| log(line))
-}
-
-/// Returns a channel with a message for each SIGINT, SIGTERM or SIGHUP.
-pub(crate) fn signals() -> Result<mpsc::Receiver<()>, Error> {
-    let (sender, receiver) = mpsc::channel(2);
-    let installed = ctrlc::set_handler(move || _ = sender.try_send(()));
-    installed.map_err(|error| {
-        Error::new(
-            Code::Other,
-            format!("cannot start a thread for signals: {error}"),
-        )
-    })?;
-    Ok(receiver)
 }
 
 /// Serves up to `limit` connections at a time, until a signal arrives. Returns whether they have all

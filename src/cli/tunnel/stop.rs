@@ -1,15 +1,30 @@
-//! The signals that stop a listening tunnel.
+//! The signals that stop a tunnel.
 
 #[cfg(unix)]
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
 
 use crate::error::{Code, Error};
 
+/// Returns a channel with a message for each SIGINT, SIGTERM or SIGHUP.
+pub(crate) fn signals() -> Result<mpsc::Receiver<()>, Error> {
+    let (sender, receiver) = mpsc::channel(2);
+    let installed = ctrlc::set_handler(move || _ = sender.try_send(()));
+    installed.map_err(|error| {
+        Error::new(
+            Code::Other,
+            format!("cannot start a thread for signals: {error}"),
+        )
+    })?;
+    Ok(receiver)
+}
+
+/// The same signals for a listening tunnel, which tells SIGHUP from the others.
 pub(super) struct Stop {
     #[cfg(unix)]
     signals: [Signal; 3],
     #[cfg(not(unix))]
-    signals: tokio::sync::mpsc::Receiver<()>,
+    signals: mpsc::Receiver<()>,
     has_hangup: bool,
 }
 
@@ -26,7 +41,7 @@ impl Stop {
             ]
         };
         #[cfg(not(unix))]
-        let signals = super::service::signals()?;
+        let signals = signals()?;
         let has_hangup = false;
         Ok(Stop {
             signals,
