@@ -98,7 +98,9 @@ impl Inbox {
             .ancestors()
             .skip(skipped)
             .take_while(|it| it.starts_with(&inbox));
-        let missing = directories.filter_map(|it| Some((it.to_owned(), it.metadata().err()?)));
+        // The path of the inbox itself may end in a slash, which would make another message.
+        let missing =
+            directories.filter_map(|it| Some((it.components().collect(), it.metadata().err()?)));
         let topmost = missing.last();
         topmost.map_or(failure, |(path, source)| Failure::Directory {
             path,
