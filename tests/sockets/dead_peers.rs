@@ -113,6 +113,8 @@ fn survive_rejection(mode: &Mode, host: usize, hook: &str, duration: Duration) {
 fn killed_client(mode: &Mode) {
     let link = enter_link();
     let config = mode.config().with_idle_probe(Some(Duration::from_secs(1)));
+    // Without a chosen time, the server would also wait for the next probe of an idle client.
+    let config = config.with_unreachable_timeout(Config::new().unreachable_timeout());
     let listener = Listener::bind_with(HERE, &config).expect("a free port");
     let accepting = thread::spawn(move || {
         let streams = listener.incoming().take(connections());
