@@ -100,6 +100,7 @@
 //! | `mio` | `aqueduct::mio`, which follows `mio::net` (Linux) |
 //! | `secure` | `aqueduct::secure`: authentication and encryption, by rustls |
 //! | `sim` | `aqueduct::sim`, a deterministic network simulator |
+//! | `sim-tokio` | `aqueduct::sim::tokio`, which runs a tokio program in it. It is for `[dev-dependencies]`, because it enables tokio's `test-util` |
 //! | `trace` | qlog traces, enabled by `Config::with_trace_dir` |
 //! | `rpc` | `aqueduct::{msg, detect, clock, discovery}`: RPC, failure detection, logical clocks; and `tokio` |
 //! | `raft` | `aqueduct::raft`, your state machine on Raft, and its parts for openraft (Rust 1.90) |
@@ -162,15 +163,24 @@ pub use aqueduct_rpc::{clock, detect, discovery, msg};
 #[doc(no_inline)]
 pub use aqueduct_secure as secure;
 #[cfg(feature = "sim")]
-#[doc(inline)]
-pub use aqueduct_sim as sim;
+pub mod sim {
+    //! A deterministic network simulator that runs the real protocol in virtual time.
+    //!
+    //! A [`Sim`] has hosts, [`Link`]s between them, and an [`App`] on each end of a connection. With the
+    //! feature `sim-tokio`, the module `tokio` runs async programs on those hosts instead.
+    #[cfg(feature = "sim-tokio")]
+    #[doc(inline)]
+    pub use aqueduct_net::sim as tokio;
+    #[doc(inline)]
+    pub use aqueduct_sim::*;
+}
 
 // The Rust blocks of these pages are doctests. `tests/checks/manual` includes the other pages.
 #[cfg(all(doctest, feature = "runtime"))]
 #[doc = include_str!("../README.md")]
 struct Readme;
 
-#[cfg(all(doctest, feature = "sim", feature = "tokio"))]
+#[cfg(all(doctest, feature = "sim-tokio"))]
 #[doc = include_str!("../docs/GUIDE.md")]
 struct Guide;
 

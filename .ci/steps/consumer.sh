@@ -12,7 +12,7 @@ consumer() {
 
 path_consumer() {
     use_scratch
-    mapfile -t features < <(sed -n '/^\[features\]/,/^$/s/^\([a-z]*\) = .*/\1/p' Cargo.toml |
+    mapfile -t features < <(sed -n '/^\[features\]/,/^$/s/^\([a-z-]*\) = .*/\1/p' Cargo.toml |
         grep -vx default)
     [ ${#features[@]} -gt 0 ] || fail "found no features in Cargo.toml"
     consumer "path = \"$root\", default-features = false"
@@ -33,6 +33,10 @@ step_features() {
     check_features
     check_features runtime
     check_features tokio
+    if cargo tree --edges features --features aqueduct/sim,aqueduct/chain,aqueduct/axum |
+        grep 'tokio feature "test-util"'; then
+        fail "only the feature sim-tokio may enable tokio's test-util"
+    fi
 }
 
 step_feature_pairs() {

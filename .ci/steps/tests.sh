@@ -65,6 +65,9 @@ step_hyper() {
     timeout 900 cargo test "${unoptimized[@]}" -p aqueduct-net --features hyper --lib tokio::hyper:: |
         tee target/ci/hyper.out
     grep -q '^test result: ok. [1-9]' target/ci/hyper.out || fail "no test ran"
+    local example=(timeout 900 cargo run --example sim_http --features sim,axum,hyper)
+    "${example[@]}" >target/ci/sim_http.out
+    "${example[@]}" | cmp - target/ci/sim_http.out || fail "sim_http does not repeat its run"
 }
 
 # openraft's default mode, in which a term may have several leaders.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aqueduct_proto::connection::DatagramError;
 
 use super::Stream;
-use super::error::{StreamError, blocked_error, check_process};
+use super::error::{blocked_error, check_process, datagram_error};
 use crate::runtime::Side;
 
 impl Stream {
@@ -42,7 +42,7 @@ impl Stream {
         let conn = self.conn();
         check_process(&conn.shard, conn.peer)?;
         let sent = conn.with(|state, now| state.connection().send_datagram(now, data));
-        sent.map_err(|error| self.datagram_error(error))
+        sent.map_err(|error| datagram_error(self.conn().peer, error))
     }
 
     /// Limits how long a datagram may wait to be sent. `None`, the default, sets no limit.
@@ -56,10 +56,7 @@ impl Stream {
     /// # Errors
     /// `InvalidInput` if the age is zero.
     pub fn set_datagram_max_age(&self, age: Option<Duration>) -> io::Result<()> {
-        if age.is_some_and(|it| it.is_zero()) {
-            let why = "the maximum age of a datagram cannot be zero";
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
-        }
+        check_max_age(age)?;
         self.conn()
             .with(|state, _| state.connection().set_datagram_max_age(age));
         Ok(())
@@ -94,7 +91,7 @@ impl Stream {
         );
         let data = received
             .map_err(|blocked| blocked_error(conn.peer, blocked))?
-            .map_err(|error| self.datagram_error(error))?;
+            .map_err(|error| datagram_error(self.conn().peer, error))?;
         Ok(copy(&data, buf))
     }
 
@@ -107,7 +104,7 @@ impl Stream {
         let received = self
             .conn()
             .with(|state, _| state.connection().recv_datagram());
-        let data = received.map_err(|error| self.datagram_error(error))?;
+        let data = received.map_err(|error| datagram_error(self.conn().peer, error))?;
         Ok(copy(&data, buf))
     }
 
@@ -120,20 +117,14 @@ impl Stream {
         self.conn()
             .inspect(|state| state.connection().datagram_len_max())
     }
+}
 
-    pub(super) fn datagram_error(&self, error: DatagramError) -> io::Error {
-        let kind = match error {
-            DatagramError::Blocked => io::ErrorKind::WouldBlock,
-            DatagramError::Unsupported => io::ErrorKind::Unsupported,
-            DatagramError::TooLarge { .. } => io::ErrorKind::InvalidInput,
-            DatagramError::Closed => {
-                let peer = self.conn().peer;
-                return StreamError::NotConnected { peer }.into();
-            }
-            _ => io::ErrorKind::Other,
-        };
-        io::Error::new(kind, error)
+pub(super) fn check_max_age(age: Option<Duration>) -> io::Result<()> {
+    if age.is_some_and(|it| it.is_zero()) {
+        let why = "the maximum age of a datagram cannot be zero";
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
     }
+    Ok(())
 }
 
 /// Copies as much of `data` as fits in `buf`, and returns the number of bytes.

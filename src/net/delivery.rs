@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use aqueduct_proto::connection::Connection;
 use aqueduct_proto::error::CloseReason;
 
 use crate::runtime::{self, Blocked, ConnectionState, Limit, Side};
@@ -34,18 +35,25 @@ pub(super) fn delivery(
     state: &mut ConnectionState,
     what: Delivered,
 ) -> Option<Result<(), CloseReason>> {
+    let failure = state.failure();
+    delivery_on(state.connection(), failure, what)
+}
+
+/// As [`delivery`]. `failure` is the reason that the connection's last flush has reported, if any.
+pub(super) fn delivery_on(
+    connection: &Connection,
+    failure: Option<CloseReason>,
+    what: Delivered,
+) -> Option<Result<(), CloseReason>> {
     let done = match what {
-        Delivered::Acked => state.connection().is_all_acked(),
-        Delivered::Read => state.connection().is_all_read_by_peer(),
+        Delivered::Acked => connection.is_all_acked(),
+        Delivered::Read => connection.is_all_read_by_peer(),
     };
     if done {
         return Some(Ok(()));
     }
     // After a normal close, the peer can no longer report what its application reads.
     // The reason for a failure becomes known only in the next flush, which wakes this waiter.
-    let has_ended = state.connection().is_over() && !state.has_failed();
-    state
-        .failure()
-        .or(has_ended.then_some(CloseReason::Ended))
-        .map(Err)
+    let has_ended = connection.is_over() && !connection.is_failed();
+    failure.or(has_ended.then_some(CloseReason::Ended)).map(Err)
 }

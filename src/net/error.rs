@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use aqueduct_proto::config::ConfigError;
-use aqueduct_proto::connection::{ReadError, WriteError};
+use aqueduct_proto::connection::{DatagramError, ReadError, WriteError};
 use aqueduct_proto::error::{CloseReason, SecureError, TlsAlert};
 
 use crate::runtime::{Blocked, ConnectionRef, Shard};
@@ -84,12 +84,29 @@ impl From<StreamError> for io::Error {
     }
 }
 
+/// What the error of a real or a simulated connection says besides its reason.
+pub(super) trait ErrorDetails {
+    fn peer(&self) -> SocketAddr;
+
+    fn peer_alert(&self) -> Option<TlsAlert>;
+}
+
+impl ErrorDetails for ConnectionRef {
+    fn peer(&self) -> SocketAddr {
+        self.peer
+    }
+
+    fn peer_alert(&self) -> Option<TlsAlert> {
+        self.lock().connection().peer_alert()
+    }
+}
+
 /// Returns the error for a connection that failed. The caller must not hold its lock.
-pub(super) fn failed(conn: &ConnectionRef, reason: CloseReason) -> io::Error {
+pub(super) fn failed(conn: &impl ErrorDetails, reason: CloseReason) -> io::Error {
     let is_tls = matches!(reason, CloseReason::Secure(_));
-    let alert = is_tls.then(|| conn.lock().connection().peer_alert());
+    let alert = is_tls.then(|| conn.peer_alert());
     io::Error::from(StreamError::Failed {
-        peer: conn.peer,
+        peer: conn.peer(),
         reason,
         alert: alert.flatten(),
     })
@@ -118,7 +135,7 @@ pub(super) fn invalid(error: ConfigError) -> io::Error {
 }
 
 /// Converts a read error, as [`failed`] does. `Blocked` becomes `WouldBlock`.
-pub(super) fn read_error(conn: &ConnectionRef, error: ReadError) -> io::Error {
+pub(super) fn read_error(conn: &impl ErrorDetails, error: ReadError) -> io::Error {
     match error {
         ReadError::Blocked => io::ErrorKind::WouldBlock.into(),
         ReadError::Failed(reason) => failed(conn, reason),
@@ -127,13 +144,25 @@ pub(super) fn read_error(conn: &ConnectionRef, error: ReadError) -> io::Error {
 }
 
 /// Converts a write error, as [`failed`] does. `Blocked` becomes `WouldBlock`.
-pub(super) fn write_error(conn: &ConnectionRef, error: WriteError) -> io::Error {
+pub(super) fn write_error(conn: &impl ErrorDetails, error: WriteError) -> io::Error {
     match error {
         WriteError::Blocked => io::ErrorKind::WouldBlock.into(),
-        WriteError::Closed => StreamError::WriteClosed { peer: conn.peer }.into(),
+        WriteError::Closed => StreamError::WriteClosed { peer: conn.peer() }.into(),
         WriteError::Failed(reason) => failed(conn, reason),
         other => io::Error::other(other),
     }
+}
+
+/// Converts the error of sending or receiving a datagram. `Blocked` becomes `WouldBlock`.
+pub(super) fn datagram_error(peer: SocketAddr, error: DatagramError) -> io::Error {
+    let kind = match error {
+        DatagramError::Blocked => io::ErrorKind::WouldBlock,
+        DatagramError::Unsupported => io::ErrorKind::Unsupported,
+        DatagramError::TooLarge { .. } => io::ErrorKind::InvalidInput,
+        DatagramError::Closed => return StreamError::NotConnected { peer }.into(),
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, error)
 }
 
 /// Converts the reason why a wait ended early to the error that the platform's TCP would report.

@@ -24,6 +24,8 @@ pub mod monitor;
 mod options;
 mod race;
 mod runtime;
+#[cfg(feature = "sim")]
+pub mod sim;
 mod stream;
 #[cfg(feature = "tokio")]
 pub mod tokio;

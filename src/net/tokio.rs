@@ -65,7 +65,7 @@
 mod axum;
 mod connect;
 mod datagrams;
-mod direction;
+pub(crate) mod direction;
 mod endpoint;
 #[cfg(feature = "futures")]
 mod futures;
@@ -99,6 +99,8 @@ pub use peer_info::PeerInfo;
 pub use socket::Socket;
 pub use split::{ReadHalf, WriteHalf};
 pub use stream::Stream;
+#[doc(no_inline)]
+pub use tokio::net::ToSocketAddrs;
 #[cfg(feature = "tonic")]
 pub use tonic::{Incoming, WithPeerInfo};
 #[cfg(feature = "hyper")]

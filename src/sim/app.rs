@@ -6,9 +6,9 @@ use aqueduct_proto::connection::{Connection, DatagramError, Info, Linger, ReadEr
 use aqueduct_proto::error::{CloseReason, ResetCode};
 use aqueduct_proto::time::Time;
 
-use super::Rng;
 use super::app_state::AppState;
 use super::ledger::Ledger;
+use super::{ConnectionKey, Rng};
 
 /// An application on one end of a simulated connection. Closures implement this trait.
 ///
@@ -54,6 +54,7 @@ impl<F: FnMut(&mut Io<'_>)> App for F {
 /// The simulator panics if a read returns anything but the next bytes that the peer wrote, or
 /// reports the end of the stream after received data was discarded.
 pub struct Io<'s> {
+    pub(super) key: ConnectionKey,
     pub(super) now: Time,
     /// The time on the host's clock, which is the time passed to the connection.
     pub(super) clock: Time,
@@ -76,6 +77,16 @@ impl Io<'_> {
     /// Returns the current virtual time.
     pub fn now(&self) -> Time {
         self.now
+    }
+
+    /// Returns the identifier of this end of the connection.
+    pub fn key(&self) -> ConnectionKey {
+        self.key
+    }
+
+    /// Returns why the connection has failed, if it has. A read or write still reports the error.
+    pub fn failure(&self) -> Option<CloseReason> {
+        self.app_state.failure.clone()
     }
 
     /// Returns this application's seeded random generator.

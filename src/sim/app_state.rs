@@ -29,6 +29,8 @@ pub struct Report {
 #[derive(Debug)]
 pub(super) struct AppState {
     pub(super) report: Report,
+    /// Why the connection has failed, even if the application has yet to see that.
+    pub(super) failure: Option<CloseReason>,
     pub(super) flow: usize,
     pub(super) peer_flow: Option<usize>,
     pub(super) wake_wanted: Option<Time>,
@@ -53,6 +55,7 @@ impl AppState {
         };
         AppState {
             report,
+            failure: None,
             flow,
             peer_flow: None,
             wake_wanted: None,

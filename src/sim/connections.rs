@@ -108,6 +108,9 @@ impl Sim {
         if self.hosts[host.0].has_failover {
             self.enable_failover(ConnectionKey(key), &[]);
         }
+        if self.hosts[host.0].ephemeral_ports_start.is_some() {
+            self.connections[key].sockets.use_own_port();
+        }
         self.wake_application(key);
         self.flush(key);
         self.stop_on_violation();

@@ -19,7 +19,7 @@ use super::host::Process;
 use super::network::SimEvent;
 use super::sockets::Role;
 use super::trace::Step;
-use super::{HostId, Rejecter, Sim};
+use super::{ConnectionKey, HostId, Rejecter, Sim};
 
 impl Sim {
     pub(super) fn handle(&mut self, event: SimEvent) {
@@ -44,7 +44,8 @@ impl Sim {
     }
 
     fn on_arrival(&mut self, link: usize, mut datagram: Datagram) {
-        let (sender, receiver) = self.network.ends(link);
+        let (sender, owner) = self.network.ends(link);
+        let receiver = self.network.endpoint_at(owner, datagram.to);
         let host = &self.hosts[receiver.0];
         let role = host
             .ports
@@ -54,7 +55,7 @@ impl Sim {
             return;
         }
         let closed = (role == Some(Role::Closed)).then_some(Rejecter::Host);
-        if let Some(by) = host.icmp.rejecter(self.now).or(closed) {
+        if let Some(by) = self.hosts[owner.0].icmp.rejecter(self.now).or(closed) {
             return self.send_icmp(link, by, datagram);
         }
         let host = &mut self.hosts[receiver.0];
@@ -231,6 +232,7 @@ impl Sim {
         let slot = &mut self.connections[key];
         let connection = slot.connection.as_mut()?;
         let result = act(&mut Io {
+            key: ConnectionKey(key),
             now: self.now,
             clock,
             connection,

@@ -147,6 +147,10 @@ pub(super) struct Host {
     /// The addresses that trial sockets have had since the last rebinding, and their connections.
     pub(super) ports: BTreeMap<SocketAddr, usize>,
     pub(super) mappings: u16,
+    /// Set if the host runs a program, whose outgoing connections each have their own port.
+    pub(super) ephemeral_ports_start: Option<u16>,
+    /// The hidden hosts that stand for the program's other ports.
+    pub(super) other_ports: Vec<HostId>,
     /// The number of route changes.
     pub(super) route: u32,
     /// The host has lost the addresses of the routes before this one.
@@ -194,6 +198,8 @@ impl Host {
             rebinds: 0,
             ports: BTreeMap::new(),
             mappings: 0,
+            ephemeral_ports_start: None,
+            other_ports: Vec::new(),
             route: 0,
             oldest_route: 0,
             icmp: Icmp::default(),

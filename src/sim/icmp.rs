@@ -50,6 +50,7 @@ impl Sim {
         if let Some(back) = back.filter(|_| icmp.next_at <= self.now) {
             icmp.next_at = self.now + icmp.interval;
             let at = self.now + self.network.links[back].link.delay;
+            let host = self.network.endpoint_at(host, datagram.from);
             let event = SimEvent::Icmp { host, by, datagram };
             self.network.queue.push(at, event);
         }

@@ -1,45 +1,6 @@
 //! A deterministic network simulator that runs the real protocol in virtual time.
 //!
-//! A [`Sim`] has hosts, [`Link`]s between them, and an [`App`] on each end of a connection. Use the
-//! ready-made [`apps`], or implement [`App`] to test your own protocol; `docs/GUIDE.md` has an
-//! example. Time jumps from event to event, and a seed reproduces a run exactly on any machine.
-//!
-//! A client behaves like a stream of `Stream::connect`. It probes during an outage, fails over to
-//! new sockets, and falls back to TCP if its configuration allows that.
-//!
-//! After each event the simulator checks that data arrives intact and in order, that senders
-//! respect all windows and amplification limits, that packet numbers are unique, and that
-//! outstanding data has a timer. A violation panics with the seed.
-//!
-//! ```
-//! # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_sim as sim}; }
-//! use aqueduct::config::Config;
-//! use aqueduct::sim::{Link, Loss, Sim, apps};
-//! use std::time::Duration;
-//!
-//! let mut sim = Sim::new(7);
-//! let (client, server) = (sim.add_host("client"), sim.add_host("server"));
-//! let path = Link::new()
-//!     .rate_bits(20_000_000)
-//!     .queue_bytes(100_000)
-//!     .delay(Duration::from_millis(15))
-//!     .loss(Loss::random(0.02))
-//!     .reordering_jitter(Duration::from_millis(3));
-//! sim.link(client, server, path);
-//!
-//! sim.listen(server, Config::default(), apps::Transfer::sink);
-//! let upload = sim.connect(client, server, Config::default(), apps::Transfer::send(200_000));
-//! assert!(sim.run_until(Duration::from_secs(60), |sim| sim.is_closed(upload)));
-//!
-//! let download = sim.peer(upload).expect("the server accepted it");
-//! assert_eq!(sim.report(download).read, 200_000);
-//! println!("{} datagrams, hash {:016x}", sim.trace().count(), sim.trace().hash());
-//! ```
-//!
-//! # Replaying a failure
-//!
-//! Take seeds from [`seed`] or [`seeds`]. Setting the environment variable `AQUEDUCT_SEED` then
-//! runs only that seed.
+//! Applications use it as `aqueduct::sim`. Start at [`Sim`].
 
 mod app;
 mod app_state;
@@ -59,6 +20,7 @@ mod ledger;
 mod link;
 mod network;
 mod pacer_lock;
+mod programs;
 mod queue;
 mod random;
 mod recording;
@@ -66,6 +28,7 @@ mod sockets;
 mod tcp;
 mod trace;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -99,7 +62,48 @@ pub struct HostId(usize);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnectionKey(usize);
 
-/// A simulated network. See the [module documentation](self).
+/// A simulated network.
+///
+/// It has hosts, [`Link`]s between them, and an [`App`] on each end of a connection. Use the
+/// ready-made [`apps`], or implement [`App`] to test your own protocol; `docs/GUIDE.md` has an
+/// example. Time jumps from event to event, and a seed reproduces a run exactly on any machine.
+///
+/// A client behaves like a stream of `Stream::connect`. It probes during an outage, fails over to
+/// new sockets, and falls back to TCP if its configuration allows that.
+///
+/// After each event the simulator checks that data arrives intact and in order, that senders
+/// respect all windows and amplification limits, that packet numbers are unique, and that
+/// outstanding data has a timer. A violation panics with the seed.
+///
+/// ```
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_sim as sim}; }
+/// use aqueduct::config::Config;
+/// use aqueduct::sim::{Link, Loss, Sim, apps};
+/// use std::time::Duration;
+///
+/// let mut sim = Sim::new(7);
+/// let (client, server) = (sim.add_host("client"), sim.add_host("server"));
+/// let path = Link::new()
+///     .rate_bits(20_000_000)
+///     .queue_bytes(100_000)
+///     .delay(Duration::from_millis(15))
+///     .loss(Loss::random(0.02))
+///     .reordering_jitter(Duration::from_millis(3));
+/// sim.link(client, server, path);
+///
+/// sim.listen(server, Config::default(), apps::Transfer::sink);
+/// let upload = sim.connect(client, server, Config::default(), apps::Transfer::send(200_000));
+/// assert!(sim.run_until(Duration::from_secs(60), |sim| sim.is_closed(upload)));
+///
+/// let download = sim.peer(upload).expect("the server accepted it");
+/// assert_eq!(sim.report(download).read, 200_000);
+/// println!("{} datagrams, hash {:016x}", sim.trace().count(), sim.trace().hash());
+/// ```
+///
+/// # Replaying a failure
+///
+/// Take seeds from [`seed`] or [`seeds`]. Setting the environment variable `AQUEDUCT_SEED` then
+/// runs only that seed.
 pub struct Sim {
     seed: u64,
     now: Time,
@@ -118,6 +122,7 @@ pub struct Sim {
     /// The send buffer, while it is not lent.
     batch: Option<Batch>,
     touched: Vec<usize>,
+    ended_programs: BTreeSet<HostId>,
 }
 
 impl Sim {
@@ -137,6 +142,7 @@ impl Sim {
             is_reset: false,
             batch: None,
             touched: Vec::new(),
+            ended_programs: BTreeSet::new(),
         }
     }
 
@@ -313,8 +319,10 @@ impl Sim {
     /// Suspends a host's process for `time`. Its socket buffer fills up, and its timers fire late.
     pub fn pause(&mut self, host: HostId, time: Duration) {
         let until = self.now + time;
-        self.hosts[host.0].process = Process::Paused(until);
-        self.network.queue.push(until, SimEvent::Resume { host });
+        for host in self.endpoints(host) {
+            self.hosts[host.0].process = Process::Paused(until);
+            self.network.queue.push(until, SimEvent::Resume { host });
+        }
     }
 
     /// Sets how many bytes the socket of a paused or busy host can queue. The default is 8 MiB.
@@ -338,14 +346,12 @@ impl Sim {
 
     /// Kills a host's process and restarts it at the same address. A listening host listens again.
     pub fn restart(&mut self, host: HostId) {
-        self.drop_connections(host);
-        self.hosts[host.0].restart();
+        self.end_process(host, Host::restart);
     }
 
     /// Kills a host's process. Datagrams sent to its port then cause ICMP port unreachable errors.
     pub fn kill(&mut self, host: HostId) {
-        self.drop_connections(host);
-        self.hosts[host.0].process = Process::Dead;
+        self.end_process(host, |it| it.process = Process::Dead);
     }
 
     /// Delivers a datagram immediately. `to` is the receiving host, and `from` is the source

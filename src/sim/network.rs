@@ -99,6 +99,8 @@ pub(super) struct Network {
     ends: Vec<(HostId, HostId)>,
     routes: BTreeMap<(HostId, HostId), usize>,
     addresses: BTreeMap<SocketAddr, HostId>,
+    /// For each hidden host that stands for a further port, the host whose links it uses.
+    owners: BTreeMap<HostId, HostId>,
     balancers: Vec<Balancer>,
     filters: Vec<Filter>,
     outputs: Vec<LinkOutput>,
@@ -119,6 +121,7 @@ impl Network {
             ends: Vec::new(),
             routes: BTreeMap::new(),
             addresses: BTreeMap::new(),
+            owners: BTreeMap::new(),
             balancers: Vec::new(),
             filters: Vec::new(),
             outputs: Vec::new(),
@@ -139,7 +142,26 @@ impl Network {
     }
 
     pub(super) fn route(&self, from: HostId, to: HostId) -> Option<usize> {
-        self.routes.get(&(from, to)).copied()
+        self.routes
+            .get(&(self.owner(from), self.owner(to)))
+            .copied()
+    }
+
+    fn owner(&self, host: HostId) -> HostId {
+        self.owners.get(&host).copied().unwrap_or(host)
+    }
+
+    pub(super) fn add_port(&mut self, address: SocketAddr, host: HostId, owner: HostId) {
+        self.owners.insert(host, owner);
+        self.bind(address, host);
+    }
+
+    /// Returns the further port of `owner` that has this address, or else `owner`.
+    pub(super) fn endpoint_at(&self, owner: HostId, address: SocketAddr) -> HostId {
+        let port = (!self.owners.is_empty()).then(|| self.host_at(address));
+        port.flatten()
+            .filter(|it| self.owner(*it) == owner)
+            .unwrap_or(owner)
     }
 
     /// Returns the smallest RTT that two hosts have ever had, excluding queuing.

@@ -87,6 +87,11 @@ impl Carriers for SimCarriers<'_> {
 }
 
 impl Sockets {
+    /// Makes the connection leave the host's own port before it first sends.
+    pub(super) fn use_own_port(&mut self) {
+        self.in_use.port = Port::Unmapped;
+    }
+
     /// Replaces the socket in use if its address belongs to none of `routes`. Returns whether it did.
     pub(super) fn reopen(&mut self, routes: RangeInclusive<u32>) -> bool {
         let is_lost = !self.addresses.is_empty() && !routes.contains(&self.in_use.route);
@@ -180,9 +185,10 @@ impl Sim {
             Port::Host => Some(host.address),
             Port::Mapped(address) if host.ports.get(&address) == Some(&key) => Some(address),
             Port::Mapped(_) | Port::Unmapped => {
+                let start = host.ephemeral_ports_start.unwrap_or(PORTS.start);
                 let candidates = PORTS.map(|_| {
                     host.mappings = (host.mappings + 1) % (PORTS.end - PORTS.start);
-                    SocketAddr::new(host.address.ip(), PORTS.start + host.mappings)
+                    SocketAddr::new(host.address.ip(), start + host.mappings)
                 });
                 // Several hosts may be behind one NAT.
                 let is_free =

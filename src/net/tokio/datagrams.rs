@@ -8,7 +8,7 @@ use aqueduct_proto::error::CloseReason;
 
 use super::Stream;
 use crate::datagrams::copy;
-use crate::error::blocked_error;
+use crate::error::{blocked_error, datagram_error};
 use crate::runtime::Side;
 
 impl Stream {
@@ -77,7 +77,7 @@ impl Stream {
             .await;
         let data = received
             .map_err(|blocked| blocked_error(conn.peer, blocked))?
-            .map_err(|error| self.blocking().datagram_error(error))?;
+            .map_err(|error| datagram_error(self.conn().peer, error))?;
         Ok(copy(&data, buf))
     }
 
@@ -94,7 +94,7 @@ impl Stream {
             });
         let data = received
             .map_err(|blocked| blocked_error(self.conn().peer, blocked))?
-            .map_err(|error| self.blocking().datagram_error(error))?;
+            .map_err(|error| datagram_error(self.conn().peer, error))?;
         Ok(copy(&data, buf))
     }
 

@@ -1,14 +1,14 @@
-//! The readiness methods of an async [`Stream`].
+//! The readiness methods of an async [`Stream`]. The simulated stream compiles this file too.
 
 use std::io;
 use std::task::{Context, Poll};
 
+use aqueduct_proto::connection::Connection;
 use tokio::io::{Interest, Ready};
 use tokio::task::coop;
 
 use super::Stream;
-use crate::error::blocked_error;
-use crate::runtime::{ConnectionState, Side, WakerSlot};
+use crate::runtime::Side;
 
 impl Stream {
     /// Waits for any of the requested readiness states.
@@ -21,13 +21,8 @@ impl Stream {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn ready(&self, interest: Interest) -> io::Result<Ready> {
-        let ready = self
-            .conn()
-            .wait_on([Side::Read, Side::Write], |state| {
-                self.readiness(state, interest)
-            })
-            .await;
-        ready.map_err(|blocked| blocked_error(self.conn().peer, blocked))
+        self.wait_until(|connection| self.readiness(connection, interest))
+            .await
     }
 
     /// Waits until the stream may be readable.
@@ -57,7 +52,7 @@ impl Stream {
     /// # Errors
     /// As [`Stream::ready`].
     pub fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_ready((Side::Read, &self.read.slot), Interest::READABLE, cx)
+        self.poll_ready(Side::Read, Interest::READABLE, cx)
     }
 
     /// Polls for write readiness. Only the most recent waker passed here or to `poll_write` is
@@ -66,31 +61,24 @@ impl Stream {
     /// # Errors
     /// As [`Stream::ready`].
     pub fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_ready((Side::Write, &self.write.slot), Interest::WRITABLE, cx)
+        self.poll_ready(Side::Write, Interest::WRITABLE, cx)
     }
 
     fn poll_ready(
         &self,
-        slot: (Side, &WakerSlot),
+        side: Side,
         interest: Interest,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        let ready = self
-            .conn()
-            .poll_on(&[slot], cx, |state| self.readiness(state, interest));
-        ready.map(|ready| match ready {
-            Ok(_) => Ok(()),
-            Err(blocked) => Err(blocked_error(self.conn().peer, blocked)),
-        })
+        self.poll_until(side, cx, |it| self.readiness(it, interest).map(drop))
     }
 
-    fn readiness(&self, state: &mut ConnectionState, interest: Interest) -> Option<Ready> {
-        if interest.is_writable() && !self.write.may_write(state.connection()) {
+    fn readiness(&self, connection: &mut Connection, interest: Interest) -> Option<Ready> {
+        if interest.is_writable() && !self.write.may_write(connection) {
             // Another handle may have used the buffer space that this handle was woken for, so
             // request a new wakeup.
-            state.connection().wait_for_room();
+            connection.wait_for_room();
         }
-        let connection = state.connection();
         let states = [
             (
                 Ready::READABLE,
@@ -108,7 +96,7 @@ impl Stream {
                 Ready::WRITE_CLOSED,
                 interest.is_writable() && connection.is_ended(),
             ),
-            (Ready::ERROR, interest.is_error() && state.has_failed()),
+            (Ready::ERROR, interest.is_error() && connection.is_failed()),
         ];
         let seen = states.into_iter().filter(|(_, is_set)| *is_set);
         let ready = seen.fold(Ready::EMPTY, |all, (flag, _)| all | flag);
@@ -124,13 +112,13 @@ impl Stream {
         interest: Interest,
         io: impl FnOnce() -> io::Result<R>,
     ) -> io::Result<R> {
-        let mut state = self.conn().lock();
-        let is_ready = self.readiness(&mut state, interest).is_some();
-        let (arrived, limit) = (
-            state.connection().arrived(),
-            state.connection().write_limit(),
-        );
-        drop(state);
+        let (is_ready, arrived, limit) = self.with_connection(|it| {
+            (
+                self.readiness(it, interest).is_some(),
+                it.arrived(),
+                it.write_limit(),
+            )
+        })?;
         if !is_ready {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -143,7 +131,7 @@ impl Stream {
             if interest.is_writable() {
                 // If the write was refused for lack of memory, do not wait for the write limit to
                 // change. Memory can be freed while that limit stays the same.
-                let lacks_memory = self.conn().lock().connection().lacks_memory();
+                let lacks_memory = self.with_connection(|it| it.lacks_memory())?;
                 self.write
                     .clear_ready_at(if lacks_memory { u64::MAX } else { limit });
             }

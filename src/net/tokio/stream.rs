@@ -296,6 +296,48 @@ impl Stream {
         close_result(conn, outcome)
     }
 
+    // --- for the readiness methods ---
+
+    pub(super) fn with_connection<T>(
+        &self,
+        act: impl FnOnce(&mut Connection) -> T,
+    ) -> io::Result<T> {
+        Ok(act(self.conn().lock().connection()))
+    }
+
+    /// Waits until `check` has a result, after a change in either direction.
+    pub(super) async fn wait_until<T>(
+        &self,
+        mut check: impl FnMut(&mut Connection) -> Option<T>,
+    ) -> io::Result<T> {
+        let conn = self.conn();
+        let outcome = conn.wait_on([Side::Read, Side::Write], |state| check(state.connection()));
+        outcome
+            .await
+            .map_err(|blocked| blocked_error(conn.peer, blocked))
+    }
+
+    /// Polls `check`, with the waker slot of one direction.
+    pub(super) fn poll_until<T>(
+        &self,
+        side: Side,
+        cx: &mut Context<'_>,
+        mut check: impl FnMut(&mut Connection) -> Option<T>,
+    ) -> Poll<io::Result<T>> {
+        let (conn, direction) = (
+            self.conn(),
+            if matches!(side, Side::Read) {
+                &self.read
+            } else {
+                &self.write
+            },
+        );
+        let polled = conn.poll_on(&[(side, &direction.slot)], cx, |state| {
+            check(state.connection())
+        });
+        polled.map_err(|blocked| blocked_error(conn.peer, blocked))
+    }
+
     // --- shared by the `AsyncRead` and `AsyncWrite` implementations ---
 
     pub(super) fn poll_read_in(

@@ -61,6 +61,9 @@ impl Sim {
                 host.accepted.push(key);
             }
         }
+        if let Some(reason) = &news.failure {
+            slot.app_state.failure = Some(reason.clone());
+        }
         if news.closed.is_some() {
             slot.app_state.report.closed_at = Some(self.now);
             if slot.is_unauthenticated {

@@ -1,38 +1,19 @@
-//! The conformance cases over the async API, on a current-thread and a multi-thread runtime.
+//! The conformance cases over the async API, for real and for simulated streams.
 
-use std::future::Future;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use aqueduct::tokio::{Listener, Stream};
 use aqueduct_testkit::random::Random;
-use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
+use aqueduct_testkit::wait::{assert_bytes, bytes};
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::runtime::Builder;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::{Stream, in_each_flavor, pair};
 use crate::{BASIC, RACERS, ROUNDS, TRIES, Tally};
 
 const SHORT: Duration = Duration::from_millis(1);
-
-#[track_caller]
-fn in_each_flavor<F: Future<Output = ()>>(case: impl Fn() -> F + Clone + Send + 'static) {
-    for mut builder in [Builder::new_current_thread(), Builder::new_multi_thread()] {
-        let case = case.clone();
-        with_watchdog(move || {
-            let runtime = builder.worker_threads(2).enable_all().build().unwrap();
-            runtime.block_on(case());
-        });
-    }
-}
-
-async fn pair() -> (Stream, Stream) {
-    let listener = Listener::bind("127.0.0.1:0").await.unwrap();
-    let client = Stream::connect(listener.local_addr().unwrap()).await;
-    (client.unwrap(), listener.accept().await.unwrap().0)
-}
 
 /// Spawns a task that reads until EOF and returns the tally of the data.
 fn spawn_tally(mut from: impl AsyncRead + Unpin + Send + 'static) -> JoinHandle<Tally> {

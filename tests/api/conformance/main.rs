@@ -6,9 +6,10 @@
 //! `exit` adds the delivery at process exit, because this suite runs on every platform.
 #![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
-mod asynchronous;
 mod blocking;
 mod exit;
+mod real;
+mod simulated;
 
 /// The number of bytes in the bidirectional transfer test. It exceeds the send and receive buffers.
 const BASIC: usize = 8 << 20;

@@ -1,19 +1,14 @@
 //! Tests cancel safety: dropping a future at any await point must not lose or duplicate bytes or
 //! connections.
 
-use std::io::ErrorKind;
-use std::net::UdpSocket;
-use std::time::Duration;
-
-use aqueduct::config::Config;
-use aqueduct::tokio::{Listener, Stream};
 use aqueduct::{Delivered, TcpState};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::wait::{assert_bytes, bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::yield_now;
 
-use crate::{in_each_flavor, pair, within_polls};
+use super::{Listener, Stream, in_each_flavor, pair};
+use crate::within_polls;
 
 /// The transfer size. It exceeds the send and receive buffers, so both sides have to wait.
 const LEN: usize = 6 << 20;
@@ -123,45 +118,6 @@ fn cancelled_accept_loses_no_connection() {
 }
 
 #[test]
-fn cancelled_connect_leaves_no_open_connection() {
-    in_each_flavor(|| async {
-        // This socket never responds.
-        let hole = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let addr = hole.local_addr().unwrap();
-        for polls in 1..4 {
-            assert!(
-                within_polls(1, Stream::connect(addr)).await.is_none(),
-                "{polls}"
-            );
-        }
-        // With a real listener, each attempt is either cancelled or yields a working stream.
-        let listener = Listener::bind("127.0.0.1:0").await.unwrap();
-        let addr = listener.local_addr().unwrap();
-        for polls in 1..4 {
-            let Some(client) = within_polls(polls, Stream::connect(addr)).await else {
-                continue;
-            };
-            let mut client = client.unwrap();
-            client.write_all(b"here").await.unwrap();
-            client.shutdown().await.unwrap();
-            loop {
-                // Cancelled attempts may also be accepted. Skip them: they end with a reset or
-                // without data.
-                let (mut server, _) = listener.accept().await.unwrap();
-                let mut got = Vec::new();
-                match server.read_to_end(&mut got).await {
-                    Ok(0) | Err(_) => {}
-                    Ok(_) => {
-                        assert_eq!(got, b"here");
-                        break;
-                    }
-                }
-            }
-        }
-    });
-}
-
-#[test]
 fn cancelled_close_still_delivers_the_data() {
     in_each_flavor(|| async {
         for polls in 1..3 {
@@ -198,37 +154,5 @@ fn wait_delivered_can_be_cancelled_and_retried() {
         assert_eq!(client.info().state, TcpState::Established);
         let closed = client.close().await.unwrap();
         assert_eq!((closed.acked, closed.read_by_peer), (100_000, true));
-    });
-}
-
-/// `connect` must try the second address while the first is still not responding. Waiting for the
-/// first attempt to time out would take longer than the test's watchdog allows.
-#[test]
-fn connect_tries_next_address_while_first_is_unresponsive() {
-    in_each_flavor(async || {
-        let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let silent_addr = silent.local_addr().unwrap();
-        let listener = Listener::bind("127.0.0.1:0").await.unwrap();
-        let listening_addr = listener.local_addr().unwrap();
-        let long_timeout = Config::default().with_connect_timeout(Duration::from_secs(600));
-        let both = [silent_addr, listening_addr];
-        let stream = Stream::connect_with(&both[..], &long_timeout)
-            .await
-            .unwrap();
-        assert_eq!(stream.peer_addr().unwrap(), listening_addr);
-        let short_timeout = Config::default().with_connect_timeout(Duration::from_millis(300));
-        let neither = [silent_addr, silent_addr];
-        let error = Stream::connect_with(&neither[..], &short_timeout)
-            .await
-            .unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::TimedOut);
-        // Cancel while two attempts are running. The second poll happens after 250 ms, when the
-        // second attempt starts.
-        let also_silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let both = [silent_addr, also_silent.local_addr().unwrap()];
-        let cancelled = within_polls(2, Stream::connect_with(&both[..], &long_timeout)).await;
-        assert!(cancelled.is_none());
-        let mut datagram = [0; 2_000];
-        assert!(also_silent.recv(&mut datagram).unwrap() > 0);
     });
 }

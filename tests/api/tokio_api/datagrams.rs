@@ -1,15 +1,13 @@
 //! Tests of datagrams in the async API: content, wakeups, cancellation and closing.
 
 use std::io::ErrorKind;
-use std::time::Duration;
 
-use aqueduct::tokio::{Listener, Stream};
 use aqueduct_testkit::random::Random;
-use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::{in_each_flavor, pair, within_polls};
+use super::{in_each_flavor, pair};
+use crate::within_polls;
 
 #[test]
 fn datagrams_arrive_while_stream_data_is_unread() {
@@ -109,31 +107,5 @@ fn pending_recv_datagram_fails_when_peer_closes() {
         let too_long = client.send_datagram(&vec![0; 70_000]).unwrap_err();
         assert_eq!(too_long.kind(), ErrorKind::InvalidInput);
         assert!(client.datagram_len_max().unwrap() >= 1_168 && client.failure().is_none());
-    });
-}
-
-/// The async stream delegates to the blocking one, so this covers both.
-#[test]
-fn datagrams_beyond_their_maximum_age_are_dropped_and_counted() {
-    in_each_flavor(async || {
-        let listener = Listener::bind("127.0.0.1:0").await.unwrap();
-        let slow = Impairments {
-            delay: Duration::from_millis(100),
-            ..Impairments::default()
-        };
-        let relay = Relay::start(listener.local_addr().unwrap(), slow);
-        let mut client = Stream::connect(relay.local_addr()).await.unwrap();
-        let zero = client.set_datagram_max_age(Some(Duration::ZERO));
-        assert_eq!(zero.unwrap_err().kind(), ErrorKind::InvalidInput);
-        let age = Some(Duration::from_millis(1));
-        client.set_datagram_max_age(age).unwrap();
-        assert_eq!(client.datagram_max_age().unwrap(), age);
-        (0..100).for_each(|it| client.send_datagram(&bytes(it, 1_000)).unwrap());
-        client.shutdown().await.unwrap();
-        let (mut server, _) = listener.accept().await.unwrap();
-        assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
-        let info = client.info();
-        assert!(info.datagrams_expired > 0, "{info:?}");
-        assert_eq!(info.datagrams_sent + info.datagrams_expired, 100);
     });
 }

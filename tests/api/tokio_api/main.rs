@@ -1,7 +1,8 @@
 //! Tests of the tokio API, including cancelled futures, dropped runtimes, and streams that are used
 //! from both tasks and threads.
 //!
-//! In addition, `tests/shell/tokio_suite.sh` runs tokio's own TCP tests over this API.
+//! In addition, `tests/shell/tokio_suite.sh` runs tokio's own TCP tests over this API. `simulated`
+//! repeats the cases that need no real socket over `aqueduct::sim::tokio`, whose hosts `world` tests.
 #![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 mod cancel;
@@ -15,7 +16,10 @@ mod pipeline;
 mod readiness;
 mod rescue;
 mod runtimes;
+mod simulated;
 mod socket;
+mod udp;
+mod world;
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;

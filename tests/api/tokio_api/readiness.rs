@@ -6,11 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aqueduct::Delivered;
-use aqueduct::tokio::Stream;
 use aqueduct_testkit::random::Random;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 
-use crate::{in_each_flavor, pair};
+use super::{Stream, in_each_flavor, pair};
 
 #[test]
 fn eof_sets_read_closed_readiness() {
@@ -215,21 +214,5 @@ fn write_vectored_sends_all_buffers() {
         let mut got = vec![0; 15];
         server.read_exact(&mut got).await.unwrap();
         assert_eq!(got, b"over the valley");
-    });
-}
-
-#[test]
-fn try_read_works_while_runtime_is_idle() {
-    // The current-thread runtime is not running, so `try_read` must receive from the socket itself.
-    aqueduct_testkit::wait::with_watchdog(|| {
-        let runtime = crate::FLAVORS[0].build();
-        let (client, server) = runtime.block_on(pair());
-        client.try_write(b"in passing").unwrap();
-        let mut buf = [0; 16];
-        aqueduct_testkit::wait::eventually("ten bytes", || {
-            server.try_read(&mut buf).is_ok_and(|len| len == 10)
-        });
-        assert_eq!(&buf[..10], b"in passing");
-        drop((client, server, runtime));
     });
 }

@@ -191,7 +191,9 @@ async fn call<T: DeserializeOwned>(
     method: u16,
     request: &impl Serialize,
 ) -> Result<T, AttemptError> {
-    let body = Postcard.encode_unchecked(request).map_err(RequestError::invalid)?;
+    let body = Postcard
+        .encode_unchecked(request)
+        .map_err(RequestError::invalid)?;
     let response = link.call(method, body).await.map_err(|error| match error {
         RpcError::Remote(status) if status.code == WINDOW_FULL => AttemptError::WindowFull,
         error if error.maybe_executed() => RequestError::Unknown(failed(leader, error)).into(),

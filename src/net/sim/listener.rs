@@ -1,0 +1,178 @@
+//! [`Listener`]: accepts simulated connections.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use aqueduct_proto::config::Config;
+use aqueduct_proto::connection::Linger;
+use aqueduct_proto::endpoint::Listening;
+use aqueduct_sim::{HostId, Io};
+use tokio::task::coop;
+
+use super::Stream;
+use super::addresses::{ToSocketAddrs, lookup_host, on_loopback};
+use super::network::{Backlog, Network, WorldId};
+use crate::connect::no_address;
+use crate::error::invalid;
+
+/// The ports that a bind to port 0 chooses from.
+const FREE_PORTS: std::ops::Range<u16> = 30_000..40_000;
+const RESET: Linger = Linger::For(Duration::ZERO);
+
+/// A server socket on a simulated host, like [`crate::tokio::Listener`].
+///
+/// Dropping it resets pending connections. Accepted streams continue.
+#[derive(Debug)]
+pub struct Listener {
+    world: WorldId,
+    port: HostId,
+    local: SocketAddr,
+    nodelay: bool,
+}
+
+impl Listener {
+    /// Binds to an address of the calling host. Port 0 selects a free port.
+    ///
+    /// # Errors
+    /// `AddrInUse` if the port is taken, or `AddrNotAvailable` for another host's address.
+    ///
+    /// # Cancel safety
+    /// It never waits.
+    pub async fn bind<A: ToSocketAddrs>(addr: A) -> io::Result<Listener> {
+        Listener::bind_with(addr, &Config::default()).await
+    }
+
+    /// Like [`Listener::bind`], with a configuration for accepted streams.
+    ///
+    /// # Errors
+    /// As [`Listener::bind`], or `InvalidInput` for an invalid configuration.
+    ///
+    /// # Cancel safety
+    /// It never waits.
+    pub async fn bind_with<A: ToSocketAddrs>(addr: A, config: &Config) -> io::Result<Listener> {
+        config.validate().map_err(invalid)?;
+        let mut result = Err(no_address());
+        for addr in lookup_host(addr).await? {
+            result = result.or_else(|_| Network::current(|it, host| bind(it, host, addr, config)));
+        }
+        result
+    }
+
+    /// Waits for an incoming connection.
+    ///
+    /// # Errors
+    /// Only outside the listener's world.
+    ///
+    /// # Cancel safety
+    /// Cancelling loses no connection.
+    pub async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
+        poll_fn(|cx| self.poll_accept(cx)).await
+    }
+
+    /// Polls for an incoming connection.
+    ///
+    /// # Errors
+    /// As [`Listener::accept`].
+    pub fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(Stream, SocketAddr)>> {
+        let budget = ready!(coop::poll_proceed(cx));
+        let accepted = Network::of(self.world, |network, host| {
+            let mut waiting = network.waiting.borrow_mut();
+            let backlog = waiting.listeners.get_mut(&self.port);
+            let backlog =
+                backlog.ok_or_else(|| io::Error::other("the listener's host was killed"))?;
+            let was_full = backlog.queue.len() > backlog.limit;
+            let Some((key, peer)) = backlog.queue.pop_front() else {
+                backlog.acceptors.add(host, cx.waker());
+                return Ok(Poll::Pending);
+            };
+            if was_full {
+                network.sim.set_listening(self.port, Listening::Yes);
+            }
+            let local = network.sim.address(self.port);
+            let ends = match local.ip() == peer.ip() {
+                true => [local, peer].map(on_loopback),
+                false => [local, peer],
+            };
+            let stream = Stream::new(self.world, key, ends, self.nodelay);
+            stream.read.set_ready(true);
+            Ok(Poll::Ready((stream, ends[1])))
+        });
+        let accepted = ready!(accepted?);
+        budget.made_progress();
+        Poll::Ready(Ok(accepted))
+    }
+
+    /// Returns the local address.
+    ///
+    /// # Errors
+    /// Never fails.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.local)
+    }
+}
+
+fn bind(
+    network: &mut Network,
+    host: HostId,
+    addr: SocketAddr,
+    config: &Config,
+) -> io::Result<Listener> {
+    let (sim, ip) = (&mut network.sim, addr.ip());
+    if !ip.is_unspecified() && !ip.is_loopback() && ip != sim.address(host).ip() {
+        let why = format!("{ip} is not the address of host {:?}", sim.name(host));
+        return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, why));
+    }
+    let mut waiting = network.waiting.borrow_mut();
+    let mut free = |number| {
+        sim.port(host, number)
+            .filter(|it| !waiting.listeners.contains_key(it))
+    };
+    let port = match addr.port() {
+        0 => FREE_PORTS.into_iter().find_map(free),
+        number => free(number),
+    };
+    let port = port.ok_or(io::ErrorKind::AddrInUse)?;
+    let backlog = Backlog {
+        host,
+        is_loopback: ip.is_loopback(),
+        limit: sim.endpoint_config(host).backlog(),
+        queue: Default::default(),
+        acceptors: Default::default(),
+    };
+    waiting.listeners.insert(port, backlog);
+    let waiting = network.waiting.clone();
+    sim.listen(port, config.clone(), move || {
+        let (waiting, mut is_queued) = (waiting.clone(), false);
+        move |io: &mut Io<'_>| {
+            let (mut waiting, key) = (waiting.borrow_mut(), io.key());
+            if std::mem::replace(&mut is_queued, true) {
+                waiting.on_changed(key);
+            } else if !waiting.on_arrived(port, key, io.connection().remote()) {
+                io.release(RESET);
+            }
+        }
+    });
+    Ok(Listener {
+        world: network.id,
+        port,
+        local: SocketAddr::new(ip, sim.address(port).port()),
+        nodelay: config.nodelay(),
+    })
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        // This fails if the host was killed, which has already closed the port.
+        let _ = Network::of(self.world, |network, _| {
+            let backlog = network.waiting.borrow_mut().listeners.remove(&self.port);
+            network.sim.stop_listening(self.port);
+            for (key, _) in backlog.into_iter().flat_map(|it| it.queue) {
+                network.sim.with(key, |io| io.release(RESET));
+            }
+            Ok(())
+        });
+    }
+}

@@ -1,0 +1,157 @@
+//! [`Network`]: the simulator and the tasks that wait for it, which a world lends to the host that runs.
+//!
+//! A [`Sim`] cannot leave its thread, but a stream must be `Send`. So a stream holds only a key, and
+//! finds the simulator in a thread-local variable.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Waker;
+
+use aqueduct_sim::{ConnectionKey, HostId, Sim};
+
+thread_local! {
+    static LENT: RefCell<Option<(Box<Network>, HostId)>> = const { RefCell::new(None) };
+}
+
+/// Tells the streams of different worlds apart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct WorldId(usize);
+
+pub(super) struct Network {
+    pub(super) id: WorldId,
+    pub(super) sim: Sim,
+    /// The simulator's applications have a clone, through which they wake the tasks.
+    pub(super) waiting: Rc<RefCell<Waiting>>,
+}
+
+#[derive(Default)]
+pub(super) struct Waiting {
+    pub(super) connections: BTreeMap<ConnectionKey, Waiters>,
+    /// Keyed by the endpoint of the listener's port.
+    pub(super) listeners: BTreeMap<HostId, Backlog>,
+    /// The listeners whose backlog has become full.
+    pub(super) full: Vec<HostId>,
+    /// The hosts that have a woken task.
+    pub(super) woken: BTreeSet<HostId>,
+}
+
+/// The tasks that wait for one connection or listener, and their hosts.
+#[derive(Default)]
+pub(super) struct Waiters(Vec<(HostId, Waker)>);
+
+/// The connections that wait for `accept`.
+pub(super) struct Backlog {
+    pub(super) host: HostId,
+    pub(super) is_loopback: bool,
+    pub(super) limit: usize,
+    pub(super) queue: VecDeque<(ConnectionKey, SocketAddr)>,
+    pub(super) acceptors: Waiters,
+}
+
+impl Waiters {
+    pub(super) fn add(&mut self, host: HostId, waker: &Waker) {
+        if !self.0.iter().any(|(_, it)| it.will_wake(waker)) {
+            self.0.push((host, waker.clone()));
+        }
+    }
+
+    fn wake(&mut self, woken: &mut BTreeSet<HostId>) {
+        for (host, waker) in self.0.drain(..) {
+            woken.insert(host);
+            waker.wake();
+        }
+    }
+}
+
+impl Waiting {
+    pub(super) fn on_changed(&mut self, key: ConnectionKey) {
+        if let Some(mut waiters) = self.connections.remove(&key) {
+            waiters.wake(&mut self.woken);
+        }
+    }
+
+    /// Queues a connection for a listener. Returns false if that has been dropped.
+    pub(super) fn on_arrived(
+        &mut self,
+        port: HostId,
+        key: ConnectionKey,
+        peer: SocketAddr,
+    ) -> bool {
+        let Some(backlog) = self.listeners.get_mut(&port) else {
+            return false;
+        };
+        backlog.queue.push_back((key, peer));
+        backlog.acceptors.wake(&mut self.woken);
+        self.full
+            .extend((backlog.queue.len() > backlog.limit).then_some(port));
+        true
+    }
+}
+
+impl Network {
+    pub(super) fn new(seed: u64) -> Self {
+        static WORLDS: AtomicUsize = AtomicUsize::new(0);
+        Network {
+            id: WorldId(WORLDS.fetch_add(1, Ordering::Relaxed)),
+            sim: Sim::new(seed),
+            waiting: Rc::default(),
+        }
+    }
+
+    /// Makes the network in `slot` available to the tasks of `host` while `run` runs.
+    pub(super) fn lend<T>(
+        slot: &mut Option<Box<Network>>,
+        host: HostId,
+        run: impl FnOnce() -> T,
+    ) -> T {
+        struct Loan<'a>(&'a mut Option<Box<Network>>);
+        impl Drop for Loan<'_> {
+            fn drop(&mut self) {
+                *self.0 = LENT.take().map(|it| it.0);
+            }
+        }
+        LENT.set(slot.take().map(|it| (it, host)));
+        let _loan = Loan(slot);
+        run()
+    }
+
+    /// Calls `act` with the lent network and the host that runs.
+    pub(super) fn current<T>(
+        act: impl FnOnce(&mut Network, HostId) -> io::Result<T>,
+    ) -> io::Result<T> {
+        LENT.with_borrow_mut(|lent| match lent {
+            Some((network, host)) => act(network, *host),
+            None => Err(outside()),
+        })
+    }
+
+    /// Like [`Network::current`], for a handle that belongs to one world.
+    pub(super) fn of<T>(
+        id: WorldId,
+        act: impl FnOnce(&mut Network, HostId) -> io::Result<T>,
+    ) -> io::Result<T> {
+        Network::current(|network, host| match network.id == id {
+            true => act(network, host),
+            false => Err(outside()),
+        })
+    }
+}
+
+fn outside() -> io::Error {
+    io::Error::other("a simulated socket works only in the tasks of its `World`")
+}
+
+/// Lets a task change the simulation, for example to start a partition once a request is sent.
+///
+/// `act` must not use a stream or a listener.
+///
+/// # Panics
+/// Outside the tasks of a [`World`](super::World).
+pub fn with_sim<T>(act: impl FnOnce(&mut Sim) -> T) -> T {
+    let result = Network::current(|network, _| Ok(act(&mut network.sim)));
+    result.expect("only a task of a `World` can reach its simulator")
+}

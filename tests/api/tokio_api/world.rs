@@ -1,0 +1,286 @@
+//! The hosts of `aqueduct::sim::tokio`: their addresses, time, faults and seeds.
+
+use std::cell::Cell;
+use std::io::{self, ErrorKind};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aqueduct::sim::tokio::{Listener, Stream, World, with_sim};
+use aqueduct::sim::{HostId, Link, Loss, seed};
+use aqueduct::{Config, EndpointConfig, TcpMode, Transport};
+use aqueduct_secure::{PrivateKey, Security};
+use aqueduct_testkit::wait::{assert_bytes, bytes};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+const DELAY: Duration = Duration::from_millis(20);
+
+fn two_hosts(seed: u64, link: Link) -> (World, HostId, HostId) {
+    let mut world = World::new(seed);
+    let (client, server) = (world.add_host("client"), world.add_host("server"));
+    world.link(client, server, link.delay(DELAY));
+    (world, client, server)
+}
+
+async fn echo_with(port: u16, config: Config) -> io::Result<()> {
+    let listener = Listener::bind_with(("0.0.0.0", port), &config).await?;
+    loop {
+        let (mut from, mut to) = listener.accept().await?.0.into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut from, &mut to).await });
+    }
+}
+
+async fn echo() -> io::Result<()> {
+    echo_with(7, Config::default()).await
+}
+
+async fn ping(stream: &mut Stream) -> io::Result<Duration> {
+    let sent = Instant::now();
+    stream.write_u8(9).await?;
+    assert_eq!(stream.read_u8().await?, 9);
+    Ok(sent.elapsed())
+}
+
+async fn refusal(address: &str) -> ErrorKind {
+    Stream::connect(address).await.unwrap_err().kind()
+}
+
+#[test]
+fn a_seed_repeats_a_lossy_run_with_several_tasks() {
+    let run = |seed| {
+        let link = Link::new().rate_bits(10_000_000).queue_bytes(50_000);
+        let (mut world, client, server) = two_hosts(seed, link.loss(Loss::random(0.05)));
+        world.start(server, echo);
+        let transfer = async |number| {
+            let (began, mut got) = (Instant::now(), Vec::new());
+            let mut stream = Stream::connect("server:7").await.unwrap();
+            stream.write_all(&bytes(number, 100_000)).await.unwrap();
+            stream.shutdown().await.unwrap();
+            assert_eq!(stream.read_to_end(&mut got).await.unwrap(), 100_000);
+            assert_bytes(number, &got);
+            began.elapsed()
+        };
+        let tasks = [1, 2, 3].map(|it| world.spawn(client, transfer(it)));
+        (tasks.map(|it| world.join(it)), world.trace().hash())
+    };
+    assert_eq!(run(seed(1)), run(seed(1)));
+    assert_ne!(run(seed(1)), run(seed(1) + 1));
+}
+
+#[test]
+fn hosts_have_names_and_ports_as_real_ones_do() {
+    let (mut world, client, server) = two_hosts(seed(1), Link::new());
+    world.add_host("island");
+    let listeners = world.block_on(server, async {
+        let bind = async |address| Listener::bind(address).await.map_err(|it| it.kind());
+        let listeners = [
+            bind("0.0.0.0:80").await,
+            bind("server:4000").await,
+            bind("localhost:81").await,
+        ];
+        assert_eq!(bind("0.0.0.0:80").await.unwrap_err(), ErrorKind::AddrInUse);
+        assert_eq!(
+            bind("client:90").await.unwrap_err(),
+            ErrorKind::AddrNotAvailable
+        );
+        assert_eq!(bind("server").await.unwrap_err(), ErrorKind::InvalidInput);
+        Stream::connect("127.0.0.1:81").await.unwrap();
+        listeners.map(Result::unwrap)
+    });
+    let streams = world.block_on(client, async {
+        assert_eq!(refusal("server:81").await, ErrorKind::ConnectionRefused);
+        assert_eq!(refusal("server:82").await, ErrorKind::ConnectionRefused);
+        assert_eq!(refusal("island:80").await, ErrorKind::HostUnreachable);
+        assert_eq!(refusal("nobody:80").await, ErrorKind::Other);
+        [
+            Stream::connect("server:80").await,
+            Stream::connect(("server", 4000)).await,
+        ]
+        .map(Result::unwrap)
+    });
+    let locals = streams.each_ref().map(|it| it.local_addr().unwrap());
+    assert!(locals[0] != locals[1] && locals[0].ip() == world.address(client).ip());
+    assert!(streams[0].try_write(b"outside").is_err());
+    world.block_on(server, async move {
+        for (listener, client) in listeners.iter().zip(locals) {
+            assert_eq!(listener.accept().await.unwrap().1, client);
+        }
+    });
+    assert_eq!(
+        world.block_on(client, refusal("server:80")),
+        ErrorKind::ConnectionRefused
+    );
+}
+
+#[test]
+fn a_kill_drops_all_tasks_without_a_fin_and_a_restart_runs_the_program_again() {
+    let (mut world, client, server) = two_hosts(seed(1), Link::new());
+    let tasks = Arc::new(());
+    let counted = Arc::downgrade(&tasks);
+    world.start(server, move || {
+        let held = counted.upgrade();
+        async {
+            tokio::spawn(async move { (std::future::pending::<()>().await, held) });
+            echo().await
+        }
+    });
+    world.after(SECOND, move |sim| sim.kill(server));
+    let read = world.block_on(client, async {
+        let mut stream = Stream::connect("server:7").await?;
+        assert_eq!(ping(&mut stream).await?, 2 * DELAY);
+        stream.read(&mut [0]).await
+    });
+    assert_eq!(read.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_eq!(Arc::strong_count(&tasks), 1);
+    assert_eq!(
+        world.block_on(client, refusal("server:7")),
+        ErrorKind::ConnectionRefused
+    );
+
+    world.restart(server);
+    let pinged = world.block_on(client, async {
+        ping(&mut Stream::connect("server:7").await?).await
+    });
+    assert_eq!((pinged.unwrap(), Arc::strong_count(&tasks)), (2 * DELAY, 2));
+}
+
+#[test]
+fn a_task_can_partition_and_pause_hosts() {
+    let (mut world, client, server) = two_hosts(seed(1), Link::new());
+    world.start(server, echo);
+    world.block_on(client, async move {
+        let mut stream = Stream::connect("server:7").await.unwrap();
+        with_sim(|sim| {
+            sim.partition(client, server);
+            sim.after(10 * SECOND, move |sim| sim.heal(client, server));
+        });
+        let took = ping(&mut stream).await.unwrap();
+        assert!((10 * SECOND..13 * SECOND).contains(&took), "{took:?}");
+        with_sim(|sim| sim.pause(server, 3 * SECOND));
+        assert_eq!(ping(&mut stream).await.unwrap(), 3 * SECOND + DELAY);
+    });
+}
+
+#[test]
+fn timers_follow_virtual_time_and_are_at_most_two_percent_late() {
+    let (mut world, host, _) = two_hosts(seed(1), Link::new());
+    world.block_on(host, async {
+        let start = (Instant::now(), with_sim(|sim| sim.now()));
+        for (millis, late_max) in [
+            (1, 0),
+            (5_000, 0),
+            (37, 0),
+            (3_600_000, 0),
+            (250, 0),
+            (123_457, 2_469),
+        ] {
+            let began = Instant::now();
+            sleep(Duration::from_millis(millis)).await;
+            let late = began.elapsed() - Duration::from_millis(millis);
+            assert!(
+                late <= Duration::from_millis(late_max),
+                "{millis}: {late:?}"
+            );
+        }
+        assert_eq!(start.0.elapsed(), with_sim(|sim| sim.now()) - start.1);
+    });
+}
+
+#[test]
+fn a_task_that_never_waits_lets_time_pass() {
+    let (mut world, host, _) = two_hosts(seed(1), Link::new());
+    let spin = async {
+        loop {
+            tokio::task::yield_now().await;
+        }
+    };
+    let ended: Result<(), _> = world.block_on(host, async { timeout(DELAY, spin).await });
+    assert!(ended.is_err());
+}
+
+#[test]
+#[should_panic(expected = "seed 5: at 1.001000s, a task of host \"server\" panicked")]
+fn the_panic_of_a_detached_task_fails_the_run() {
+    let (mut world, _, server) = two_hosts(5, Link::new());
+    world.start(server, async || {
+        tokio::spawn(async {
+            sleep(SECOND).await;
+            panic!("as planned");
+        });
+    });
+    world.run_for(2 * SECOND);
+}
+
+#[test]
+#[should_panic(expected = "its program has failed")]
+fn the_error_of_a_program_fails_the_run() {
+    let (mut world, _, server) = two_hosts(seed(1), Link::new());
+    world.start(server, echo);
+    world.start(server, echo);
+    world.run_for(SECOND);
+}
+
+#[test]
+#[should_panic(expected = "still waits after a day")]
+fn a_task_that_hangs_fails_the_run() {
+    let (mut world, host, _) = two_hosts(seed(1), Link::new());
+    world.block_on(host, std::future::pending::<()>());
+}
+
+#[test]
+fn each_port_has_its_own_configuration() {
+    let (mut world, client, server) = two_hosts(seed(1), Link::new());
+    let [ours, theirs, stranger] = [(); 3].map(|()| PrivateKey::generate().unwrap());
+    let secure = |own, peer: &PrivateKey| {
+        Config::new().with_security(Security::new(own, [peer.public_key()]))
+    };
+    let (listening, tcp) = (secure(&theirs, &ours), || {
+        Config::new().with_tcp(TcpMode::Fallback)
+    });
+    world.start(server, move || echo_with(443, listening.clone()));
+    world.start(server, move || echo_with(7, tcp()));
+    let (good, bad, key) = (
+        secure(&ours, &theirs),
+        secure(&ours, &stranger),
+        theirs.public_key(),
+    );
+    world.block_on(client, async move {
+        let mut stream = Stream::connect_with("server:443", &good).await.unwrap();
+        ping(&mut stream).await.unwrap();
+        assert_eq!(stream.peer_key(), Some(key));
+        let error = Stream::connect_with("server:443", &bad).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error}");
+
+        with_sim(|sim| sim.filter(client, server, |_| aqueduct::sim::Fate::Drop));
+        let mut stream = Stream::connect_with("server:7", &tcp()).await.unwrap();
+        ping(&mut stream).await.unwrap();
+        assert_eq!(stream.info().transport, Transport::Tcp);
+    });
+}
+
+#[test]
+fn a_full_backlog_holds_clients_back_until_the_server_accepts() {
+    let mut world = World::new(seed(1));
+    let client = world.add_host("client");
+    let server = world.add_host_with("server", EndpointConfig::new().with_backlog(2));
+    world.link(client, server, Link::new().delay(DELAY));
+    let accepted = Rc::new(Cell::new(0));
+    let count = accepted.clone();
+    world.spawn(server, async move {
+        let listener = Listener::bind("0.0.0.0:7").await.unwrap();
+        sleep(2 * SECOND).await;
+        while listener.accept().await.is_ok() {
+            count.set(count.get() + 1);
+        }
+    });
+    let connects = [(); 6].map(|()| world.spawn(client, Stream::connect("server:7")));
+    world.run_for(SECOND);
+    assert_eq!(world.endpoint_len(client).0, 6);
+    let open = |world: &World| world.connections().count() - 6;
+    assert_eq!(open(&world), 3);
+    world.run_for(10 * SECOND);
+    assert_eq!((accepted.get(), open(&world)), (6, 6));
+    assert!(connects.into_iter().all(|it| world.join(it).is_ok()));
+}
