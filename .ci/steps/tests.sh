@@ -8,7 +8,7 @@ step_tests() {
     timeout 1500 cargo test
     # Some tests call cargo. With another environment, they would invalidate this build.
     local again
-    again=$(cargo test --no-run 2>&1)
+    again=$(cargo test --no-run 2>&1 && cargo test-transport --no-run 2>&1)
     if grep Compiling <<<"$again"; then fail "the tests made cargo compile again"; fi
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aqueduct_net::system_clock;
 use aqueduct_raft::internal::{Audit, Mismatch, Schema};
-use aqueduct_rpc::msg::{Codec, Postcard};
+use aqueduct_rpc::msg::Postcard;
 use tokio::time::{sleep, timeout};
 
 use super::shared::{Job, Shared};

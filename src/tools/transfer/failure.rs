@@ -49,7 +49,7 @@ pub enum Failure {
         existing: u64,
         cause: Box<Failure>,
     },
-    /// The peer, whose role is given, has only version 1 of the protocol.
+    /// The peer, whose role is given, has an earlier version of the protocol.
     #[error("the {0} is too old; upgrade it")]
     TooOld(&'static str),
     /// A directory or link could not be created, or a mode or time could not be set.

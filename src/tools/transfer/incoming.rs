@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -75,7 +75,6 @@ pub(super) struct Incoming<'s> {
     replies: Mutex<Vec<u8>>,
     /// The number of entries that are open, or not durable yet.
     pending: AtomicUsize,
-    is_end_awaited: AtomicBool,
     rejected: Mutex<Tally>,
 }
 
@@ -85,22 +84,15 @@ impl<'s> Incoming<'s> {
         terminal: &'s Terminal,
         stream: &'s Stream,
     ) -> Self {
-        let (replies, pending, is_end_awaited, rejected) = Default::default();
+        let (replies, pending, rejected) = Default::default();
         Incoming {
             destination,
             terminal,
             stream,
             replies,
             pending,
-            is_end_awaited,
             rejected,
         }
-    }
-
-    /// Returns whether the sender has sent directories without a greeting. It then takes no reply
-    /// but `Failed`, and waits for the end of the stream.
-    pub(super) fn is_end_awaited(&self) -> bool {
-        self.is_end_awaited.load(Relaxed)
     }
 
     /// Receives entries until the stream ends, and calls `arrived` for each file.
@@ -165,7 +157,7 @@ impl<'s> Incoming<'s> {
 
     /// Reports the failure of one entry. Returns the failure instead if it ends the transfer.
     fn reject(&self, index: u64, failure: Failure) -> Result<(), Failure> {
-        if self.is_end_awaited() || !failure.is_about_entry() {
+        if !failure.is_about_entry() {
             return Err(failure);
         }
         let failure = self.destination.root_cause(failure);
@@ -259,26 +251,18 @@ impl<'s> Reader<'s> {
     }
 
     fn read_all(mut self) -> Result<(), Failure> {
-        // A greeting discards the directory before it, so do not create that yet.
-        let mut first = self.next()?;
-        let held = first.take_if(|it| matches!(it, Frame::Directory { .. }));
-        if held.is_some() {
-            first = self.next()?;
-        }
-        let handle = match first {
+        match self.next()? {
             Some(Frame::Hello { version: VERSION.. }) => {
                 self.shared.reply(&Frame::Hello { version: VERSION });
-                Self::handle
             }
-            Some(Frame::Hello { .. }) => return Err(Failure::TooOld("sender")),
-            _ => {
-                let mut frames = held.into_iter().chain(first);
-                frames.try_for_each(|it| self.handle_without_greeting(it))?;
-                Self::handle_without_greeting
+            Some(Frame::Hello { .. } | Frame::Directory { .. }) => {
+                return Err(Failure::TooOld("sender"));
             }
-        };
+            Some(frame) => return Err(Failure::unexpected(frame)),
+            None => return Ok(()),
+        }
         while let Some(frame) = self.next()? {
-            handle(&mut self, frame)?;
+            self.handle(frame)?;
         }
         Ok(())
     }
@@ -303,29 +287,6 @@ impl<'s> Reader<'s> {
             frame => return Err(Failure::unexpected(frame)),
         }
         Ok(())
-    }
-
-    /// Serves a sender of release 0.1.4 that has only directories.
-    fn handle_without_greeting(&mut self, frame: Frame) -> Result<(), Failure> {
-        let path = match frame {
-            Frame::Directory { path } => path,
-            Frame::Hello { .. } => return Err(Failure::TooOld("sender")),
-            frame => return Err(Failure::unexpected(frame)),
-        };
-        self.shared.is_end_awaited.store(true, Relaxed);
-        let (inbox, mut parents) = (self.shared.destination.inbox(&path)?, Vec::new());
-        if !path.is_empty() && path == self.directory.0 {
-            return tree::make_private(inbox, &path);
-        }
-        tree::create_all(inbox, &path, &mut parents, &mut self.spellings)?;
-        self.directory.0 = path;
-        parents.into_iter().try_for_each(|parent| {
-            self.commit(Change {
-                is_confirmed: true,
-                directory: Some(parent),
-                ..Change::default()
-            })
-        })
     }
 
     fn compare(&mut self, batch: &Batch) -> Result<(), Failure> {

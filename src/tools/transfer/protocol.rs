@@ -51,15 +51,7 @@
 //! A `Batch` asks whether the receiver has a run of a tree's entries, without naming them. The run
 //! starts after the previous batch, or with the top directory if that batch was in another tree.
 //!
-//! # Senders of release 0.1.4
-//!
-//! The receiver also accepts the two other beginnings that such a sender has:
-//!
-//! * At most one `Directory`, which is discarded, and a frame of kind 1. That holds a size (64 bits),
-//!   flags (8 bits) and a name. It counts as a `Hello` of version 2 with flag 16, and of version 1
-//!   without it.
-//! * Nothing but `Directory` frames, if it has no file. Each creates its directory, and a repeated
-//!   one makes it private. The end of the receiver's stream confirms them.
+//! A sender that begins with `Directory` or with a frame of kind 1 is older than 0.2.0, and is refused.
 
 use std::io::{self, Read, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -460,11 +452,7 @@ impl Frame {
     fn decode(kind: u8, body: &[u8]) -> Result<Frame, FrameError> {
         let mut fields = Fields(body);
         Ok(match kind {
-            1 => {
-                let [.., flags] = fields.take::<9>()?;
-                let version = if flags & 16 != 0 { 2 } else { 1 };
-                Frame::Hello { version }
-            }
+            1 => Frame::Hello { version: 1 },
             8 => Frame::Directory {
                 path: body.to_vec(),
             },

@@ -286,8 +286,7 @@ impl Receiver {
         }
         let incoming = Incoming::new(&self.destination, &self.terminal, stream);
         let result = incoming.receive(arrived);
-        if matches!(result, Ok(()) | Err(Failure::Incomplete { .. })) && !incoming.is_end_awaited()
-        {
+        if matches!(result, Ok(()) | Err(Failure::Incomplete { .. })) {
             end_briefly(stream);
         }
         result?;

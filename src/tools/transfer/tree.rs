@@ -51,23 +51,6 @@ pub(super) fn locate(inbox: &Inbox, path: &[u8]) -> Result<Place, Failure> {
     Ok(place)
 }
 
-/// Creates the missing directories of `path`, and appends each parent to `parents`.
-pub(super) fn create_all(
-    inbox: &Inbox,
-    path: &[u8],
-    parents: &mut Vec<Place>,
-    spellings: &mut Spellings,
-) -> Result<(), Failure> {
-    let mut place = inbox.directory().clone();
-    for name in parse(path)? {
-        place = place.child(name.as_os_str());
-        spellings.check(&place)?;
-        create(&place, 0o777)?;
-        parents.push(place.parent());
-    }
-    Ok(())
-}
-
 /// Creates a directory unless it exists. Returns whether it is new.
 fn create(place: &Place, mode: u16) -> Result<bool, Failure> {
     match place.create_directory(mode | 0o700) {
@@ -94,13 +77,6 @@ pub(super) fn begin_directory(
         (None, _) => mode::limited(&found, mode),
     };
     set_mode(&place, &found, mode)
-}
-
-/// Closes the directory `path` to all users but its owner.
-pub(super) fn make_private(inbox: &Inbox, path: &[u8]) -> Result<(), Failure> {
-    let place = locate(inbox, path)?;
-    let found = require_directory(&place)?;
-    set_mode(&place, &found, mode::limited(&found, 0o700))
 }
 
 fn set_mode(place: &Place, found: &Status, mode: u16) -> Result<(), Failure> {
@@ -186,17 +162,8 @@ mod tests {
         std::os::unix::fs::symlink(outside.path(), directory.path().join("link")).unwrap();
         let inbox = Inbox::open(directory.path().into(), true).unwrap();
         for path in ["..", "a/../..", "/a", "a//b", "a/", "link", "link/a"] {
-            let created = create_all(
-                &inbox,
-                path.as_bytes(),
-                &mut Vec::new(),
-                &mut Spellings::default(),
-            );
-            assert!(matches!(created, Err(Failure::Refused { .. })), "{path}");
             let located = locate(&inbox, path.as_bytes());
             assert!(matches!(located, Err(Failure::Refused { .. })), "{path}");
         }
-        let counts = [directory.path(), outside.path()].map(|it| it.read_dir().unwrap().count());
-        assert_eq!(counts, [1, 0]);
     }
 }
