@@ -8,6 +8,7 @@ pub use crate::control::StoredWatermark;
 pub use crate::history::{Offer, Overlap};
 pub use crate::machine::{Outcome, State, Write};
 pub use crate::membership::{Candidate, Evidence, Inventory, Stamp, Step, Wait, Watermark};
+pub use crate::node::Problem;
 pub use crate::replica::{Ack, Append, Auditor, Mark, Plan, Read, Rejection, Replica};
 pub use crate::snapshot::Snapshot;
 pub use crate::value::decode as decode_value;

@@ -7,6 +7,7 @@ mod disk;
 mod downstream;
 mod frames;
 mod lease;
+mod problem;
 mod progress;
 mod service;
 mod shared;
@@ -23,6 +24,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 pub use self::config::NodeConfig;
+pub use self::problem::Problem;
 use self::shared::Shared;
 use crate::error::NodeError;
 use crate::interface::Interface;
@@ -181,6 +183,12 @@ impl<S: StateMachine> ChainNode<S> {
     /// Returns the replica's status.
     pub fn status(&self) -> NodeStatus {
         self.shared.status()
+    }
+
+    /// Returns the kind and the text of [`NodeStatus::problem`], for the `aqueduct` command.
+    #[doc(hidden)]
+    pub fn problem(&self) -> Option<(Problem, String)> {
+        self.shared.lock().problem_at(self.shared.now())
     }
 
     /// Returns the last epoch in which the directory was up to date. The replica with the highest

@@ -100,13 +100,13 @@ impl Storage {
         me: PeerIdentity,
         schema: &Schema,
     ) -> Result<(Storage, Contents<S>), NodeError> {
-        let open = || {
+        let open = || async {
             let (path, identity, schema) = (directory.to_owned(), me.clone(), schema.clone());
-            blocking(move || open_files(&path, &identity, &schema))
+            blocking(move || Ok(open_files(&path, &identity, &schema))).await?
         };
-        let is_busy = |it: &_| matches!(it, NodeError::WrongDirectory { why, .. } if why == IN_USE);
+        let opened = retry_while_busy(open, |it| matches!(it, Unopened::InUse)).await;
         let (mut log, schema, snapshot, snapshot_bytes, resumed_move) =
-            retry_while_busy(open, is_busy).await?;
+            opened.map_err(|it| it.into_error(directory))?;
         let entries = log.try_get_log_entries(..).await;
         let entries = entries.map_err(io::Error::other)?;
         let mut storage = Storage {
@@ -336,7 +336,10 @@ impl Storage {
         let moving = blocking(move || {
             let path = files::move_aside(&directory, kind)?;
             steps.add();
-            Ok((path, open_log(&directory, &me)?))
+            Ok((
+                path,
+                open_log(&directory, &me).map_err(|it| it.into_error(&directory))?,
+            ))
         });
         let (path, log) = moving.await?;
         (self.log, self.stamp) = (Some(log), Stamp::default());
@@ -481,7 +484,27 @@ pub(crate) async fn blocking<T: Send + 'static>(
     done.map_err(|error| NodeError::Panicked(error.to_string()))?
 }
 
-const IN_USE: &str = "another process is using it";
+/// Why a directory was not opened.
+enum Unopened {
+    /// That may end soon.
+    InUse,
+    Failed(NodeError),
+}
+
+impl Unopened {
+    fn into_error(self, directory: &Path) -> NodeError {
+        match self {
+            Unopened::InUse => wrong(directory, "another process is using it"),
+            Unopened::Failed(error) => error,
+        }
+    }
+}
+
+impl<E: Into<NodeError>> From<E> for Unopened {
+    fn from(error: E) -> Self {
+        Unopened::Failed(error.into())
+    }
+}
 
 /// The log, the schema to record, the snapshot, its size, and the result of [`files::resume_move`].
 type Files<S> = (
@@ -496,12 +519,12 @@ fn open_files<S: StateMachine>(
     directory: &Path,
     me: &PeerIdentity,
     schema: &Schema,
-) -> Result<Files<S>, NodeError> {
+) -> Result<Files<S>, Unopened> {
     create_directory(directory).map_err(|error| wrong(directory, error))?;
     let moved = files::resume_move(directory)?;
     let has_snapshot = directory.join(SNAPSHOT).try_exists()?;
     if has_snapshot && fs::metadata(directory.join(LOG)).map_or(0, |it| it.len()) == 0 {
-        return Err(damaged(directory, LOG, "it is missing or empty"));
+        return Err(damaged(directory, LOG, "it is missing or empty").into());
     }
     let log = open_log(directory, me)?;
     let (state, commands) = (has_snapshot.then_some(0), Some(0));
@@ -517,26 +540,27 @@ fn open_files<S: StateMachine>(
     let file = File::open(directory.join(SNAPSHOT))?;
     match Encoded::check(&file).and_then(|mut it| it.decode()) {
         Ok(snapshot) => Ok((log, schema, Some(snapshot), file.metadata()?.len(), moved)),
-        Err(error @ FormatError::Version(_)) => Err(wrong(directory, error)),
-        Err(error) => Err(damaged(directory, SNAPSHOT, error)),
+        Err(error @ FormatError::Version(_)) => Err(wrong(directory, error).into()),
+        Err(error) => Err(damaged(directory, SNAPSHOT, error).into()),
     }
 }
 
-fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, NodeError> {
+fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, Unopened> {
     let log = RedbLog::open(directory.join(LOG), me);
-    log.map(trust_entries).map_err(|error| match error {
-        OpenError::Corrupt { at, what } => damaged(directory, LOG, format!("in {at}, {what}")),
-        OpenError::WrongNode { got, .. } => match Postcard.decode::<(String, u64)>(&got) {
+    Err(Unopened::Failed(match log.map(trust_entries) {
+        Ok(log) => return Ok(log),
+        Err(OpenError::InUse) => return Err(Unopened::InUse),
+        Err(OpenError::Corrupt { at, what }) => damaged(directory, LOG, format!("in {at}, {what}")),
+        Err(OpenError::WrongNode { got, .. }) => match Postcard.decode::<(String, u64)>(&got) {
             Ok((name, id)) => wrong(
                 directory,
                 format!("it belongs to replica {id} of chain {name:?}"),
             ),
             Err(_) => wrong(directory, "it belongs to a Raft node"),
         },
-        OpenError::Io(error) => wrong(directory, format!("cannot open `{LOG}`: {error}")),
-        OpenError::InUse => wrong(directory, IN_USE),
-        other => wrong(directory, other),
-    })
+        Err(OpenError::Io(error)) => wrong(directory, format!("cannot open `{LOG}`: {error}")),
+        Err(other) => wrong(directory, other),
+    }))
 }
 
 fn wrong(directory: &Path, why: impl ToString) -> NodeError {

@@ -152,10 +152,19 @@ impl ChainName {
     pub(crate) fn new(cluster: u128, name: &str) -> Result<Self, String> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
-            let start = String::from_iter(name.chars().take(2 * NAME_BYTES_MAX));
-            let rest = if start == name { "" } else { "..." };
+            // No escapes, because a program that prints the error may escape it too.
+            let shown = |it: char| {
+                if it.escape_debug().len() == 1 {
+                    it
+                } else {
+                    '?'
+                }
+            };
+            let mut chars = name.chars().map(shown);
+            let start = String::from_iter(chars.by_ref().take(2 * NAME_BYTES_MAX));
+            let rest = chars.next().map_or("", |_| "...");
             return Err(format!(
-                "invalid chain name {start:?}{rest}: use 1 to {NAME_BYTES_MAX} ASCII letters, \
+                "invalid chain name \"{start}\"{rest}: use 1 to {NAME_BYTES_MAX} ASCII letters, \
                  digits, '-', '_' or '.'"
             ));
         }

@@ -31,7 +31,7 @@ prints deleted chain delete blob
 refuses '*does not exist' chain get blob
 head -c 1048577 /dev/zero | refuses '*exceeds the limit*' chain put big
 refuses '*no chain is named "other"*' chain get color --chain other
-refuses '*invalid chain name "a\\nb":*' chain get color --chain $'a\nb'
+refuses '*invalid chain name "a[?]b":*' chain get color --chain $'a\nb'
 refuses '*replica 7 is not a member*' chain get color --from 7
 prints '* reads/s, *' chain bench --seconds 1 --clients 2 --read any
 

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use super::config::NodeConfig;
+use super::problem::Problem;
 use super::shared::{Job, Registration, Shared};
 use super::{progress, watermark};
 use crate::control::{Control, RETRY, View, needs_new_client};
@@ -66,7 +67,7 @@ pub(super) async fn run<S: StateMachine>(
         let (control, lease) = match register(&shared, encoded.clone()).await {
             Ok(registration) => registration,
             Err(error) => {
-                shared.set_problem(Some(format!("control plane: {error}")));
+                shared.set_problem(Some((Problem::Control, format!("control plane: {error}"))));
                 if !has_registered {
                     check_cluster(&shared.config).await?;
                 }
@@ -201,7 +202,8 @@ impl<S: StateMachine> Participant<'_, S> {
                     return Ok(error.to_string());
                 }
                 Err(Interruption::Control(error)) => {
-                    (self.shared).set_problem(Some(format!("control plane: {error}")));
+                    (self.shared)
+                        .set_problem(Some((Problem::Control, format!("control plane: {error}"))));
                     sleep(RETRY).await;
                 }
             }
@@ -248,7 +250,8 @@ impl<S: StateMachine> Participant<'_, S> {
             }
             idle => {
                 if let Step::Wait(wait) = idle {
-                    shared.set_problem(Some(self.describe(&wait)));
+                    let text = self.describe(&wait);
+                    shared.set_problem(Some((Problem::Wait(wait), text)));
                 }
                 tokio::select! {
                     () = self.control.changed(view.rev) => {}
@@ -274,11 +277,12 @@ impl<S: StateMachine> Participant<'_, S> {
         if !watchdog.may_join(shared.now()) {
             return false;
         } else if watchdog.has_failed() && !progress::is_reached_by(shared, tail, me).await {
-            shared.set_problem(Some(format!(
+            let text = format!(
                 "this replica and the tail, replica {} at {}, cannot reach each other; check both \
                  addresses and, in secure mode, that the members list this replica's key",
                 tail.id, tail.address
-            )));
+            );
+            shared.set_problem(Some((Problem::Unreachable, text)));
             return false;
         }
         true
@@ -308,10 +312,10 @@ impl<S: StateMachine> Participant<'_, S> {
         let (stamp, has_data) = shared.with(|core| (core.stamp, core.replica.last() > 0));
         if let Some(chain) = &chain {
             if has_data && stamp.chain != chain.id {
-                return Err(NodeError::WrongDirectory {
-                    path: shared.config.directory.clone(),
-                    why: "it holds data of an earlier chain with this name".into(),
-                });
+                let why = "it holds data of an earlier chain with this name".to_owned();
+                shared.set_problem(Some((Problem::EarlierChain, why.clone())));
+                let path = shared.config.directory.clone();
+                return Err(NodeError::WrongDirectory { path, why });
             }
             self.adopt(chain);
         }

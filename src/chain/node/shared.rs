@@ -12,6 +12,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::clock::Clock;
 use super::config::NodeConfig;
+use super::problem::Problem;
 use crate::control::Control;
 use crate::history::Offer;
 use crate::loss::Loss;
@@ -65,7 +66,7 @@ pub(super) struct Core<S: StateMachine> {
     pub(super) set_aside_writes: Vec<Write>,
     pub(super) is_disk_busy: bool,
     pub(super) registration: Option<Registration>,
-    pub(super) problem: Option<String>,
+    pub(super) problem: Option<(Problem, String)>,
     pub(super) is_closed: bool,
     pub(super) has_panicked: bool,
 }
@@ -96,6 +97,27 @@ impl<S: StateMachine> Core<S> {
         self.writers.clear();
         (self.must_leave, self.holds_responses) = (None, false);
         self.registration.take()
+    }
+
+    fn is_serving(&self, now: Time) -> bool {
+        self.replica.role().is_member() && self.replica.has_lease(now)
+    }
+
+    /// Returns the most urgent problem, and its description.
+    pub(super) fn problem_at(&self, now: Time) -> Option<(Problem, String)> {
+        let lapsed = (self.registration.is_some() && !self.replica.has_lease(now)).then(|| {
+            (
+                Problem::Lapsed,
+                "cannot renew the lease with the control plane".to_owned(),
+            )
+        });
+        let fault = self
+            .watchdog
+            .fault(now)
+            .map(|it| (Problem::Fault(it), it.to_string()));
+        let left = || Some((Problem::Left, self.failure.clone()?));
+        let known = self.problem.clone().or_else(left);
+        lapsed.or(fault).or(known.filter(|_| !self.is_serving(now)))
     }
 
     /// Returns all that [`Shared::until`] can wait for.
@@ -231,9 +253,9 @@ impl<S: StateMachine> Shared<S> {
         result.await.ok()
     }
 
-    pub(super) fn set_problem(&self, problem: Option<String>) {
+    pub(super) fn set_problem(&self, problem: Option<(Problem, String)>) {
         let before = std::mem::replace(&mut self.lock().problem, problem.clone());
-        if let Some(problem) = problem.filter(|it| Some(it) != before.as_ref()) {
+        if let Some((_, problem)) = problem.filter(|it| Some(it) != before.as_ref()) {
             tracing::info!(problem, "the chain replica is not serving");
         }
     }
@@ -241,20 +263,15 @@ impl<S: StateMachine> Shared<S> {
     pub(super) fn status(&self) -> NodeStatus {
         let core = self.lock();
         let replica = &core.replica;
-        let has_lease = replica.has_lease(self.now());
-        let is_serving = replica.role().is_member() && has_lease;
-        let lapsed = (core.registration.is_some() && !has_lease)
-            .then(|| "cannot renew the lease with the control plane".to_owned());
-        let fault = core.watchdog.fault(self.now()).map(|it| it.to_string());
-        let known = core.problem.clone().or(core.failure.clone());
+        let now = self.now();
         NodeStatus {
             id: self.config.id,
             role: replica.role(),
             epoch: replica.epoch(),
             last: replica.last(),
             committed: replica.committed(),
-            is_serving,
-            problem: lapsed.or(fault).or(known.filter(|_| !is_serving)),
+            is_serving: core.is_serving(now),
+            problem: core.problem_at(now).map(|it| it.1),
         }
     }
 }

@@ -15,7 +15,7 @@ use clap::error::ErrorKind;
 
 pub(crate) use self::cli::Arguments;
 use self::cli::Command;
-use crate::cluster::output::{Escaped, Output};
+use crate::cluster::output::Output;
 use crate::cluster::{program, runtime};
 
 pub(crate) fn run(Arguments { json, command }: Arguments) -> ExitCode {
@@ -44,11 +44,7 @@ async fn main(command: Command, out: Output) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            match error.to_string() {
-                // The library has already escaped the name.
-                text if text.starts_with("invalid chain name") => out.error(&Escaped(text)),
-                _ => out.error(&*error),
-            }
+            out.error(&*error);
             ExitCode::FAILURE
         }
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use aqueduct_chain::internal::Wait;
+use aqueduct_chain::internal::{Problem, Wait};
 use aqueduct_chain::{ChainNode, Command, Loss, NodeConfig, NodeError, Store};
 use aqueduct_kv::KvNode;
 use aqueduct_raft::OpenError;
@@ -129,20 +129,19 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
     let (epoch, last) = (node.data_epoch(), node.status().last);
     let position = format!("This replica's data is from epoch {epoch} and ends at write {last}.");
     let recovery = node.loss_to_recover().map(recovery_advice);
+    let is_earlier = matches!(node.problem(), Some((Problem::EarlierChain, _)));
     match node.shutdown().await {
         Err(error @ NodeError::Unregistered) => Err(format!(
             "{error}. {position} Check --control. If the control plane has lost its data, {}.",
             recovery.unwrap_or_default()
         ))?,
-        Err(NodeError::WrongDirectory { path, why }) if why.contains("an earlier chain") => {
-            Err(format!(
-                "cannot use {}: {why}. {position} Check --control. To return to this data, stop \
+        Err(NodeError::WrongDirectory { path, why }) if is_earlier => Err(format!(
+            "cannot use {}: {why}. {position} Check --control. To return to this data, stop \
                  the new chain's members, run `kv delete chain/{name}/config` on the control \
                  plane, and start this replica again, which then prints how to recover. To join \
                  the new chain instead, give --data a new directory.",
-                path.display(),
-            ))?
-        }
+            path.display(),
+        ))?,
         result => Ok(result.map_err(explain)?),
     }
 }
@@ -191,21 +190,22 @@ async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
             let object = json!({ "id": id, "role": role.to_string(), "epoch": epoch });
             let _ = out.print(format!("replica {id}: {role}, epoch {epoch}"), object);
         }
-        let Some(problem) = status.problem else {
+        let Some((kind, problem)) = node.problem() else {
             (warned, checks) = (None, 0);
             continue;
         };
         checks = CHECKS_BEFORE_WARNING.min(checks + 1);
-        // Compare only the text before the colon, so that changing details cause no new warning.
         let loss = node.loss_to_recover();
-        let kind = Some((problem.split(':').next().map(str::to_owned), loss));
-        if checks == CHECKS_BEFORE_WARNING && std::mem::replace(&mut warned, kind) != warned {
+        let is_lost = kind == Problem::Wait(Wait::DataLost);
+        if checks == CHECKS_BEFORE_WARNING
+            && std::mem::replace(&mut warned, Some((kind, loss))) != warned
+        {
             out.warn(&match loss {
                 Some(loss) => format!(
                     "{problem}. If no member can return with its current directory, {}",
                     recovery_advice(loss)
                 ),
-                None if problem == Wait::DataLost.to_string() => format!(
+                None if is_lost => format!(
                     "{problem}. If that directory cannot be restored, start the replicas that \
                      have data, which then print how to recover"
                 ),
