@@ -656,7 +656,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             keys: self.settings.keys.clone(),
             program: self.settings.program.clone(),
             outage: Arc::default(),
-            last_resolved: Arc::default(),
+            names: Arc::default(),
         }
     }
 }

@@ -4,13 +4,10 @@
 //! use a service registry. Connection attempts to the resolved addresses race, as in
 //! [`Stream::connect`](aqueduct_net::Stream::connect).
 
-mod last;
 pub(crate) mod names;
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-
-pub(crate) use last::LastResolved;
 
 /// A source of a service's current addresses.
 ///

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use aqueduct_net::tokio::{Endpoint, Stream};
 use aqueduct_proto::time::Time;
-use aqueduct_rpc::internal::Backoff;
-use aqueduct_rpc::internal::TaskClock;
+use aqueduct_rpc::internal::{Backoff, Names, TaskClock};
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{ClientConfig, Health, Hello, RpcError};
 use tokio::sync::{Semaphore, watch};
@@ -52,8 +51,8 @@ pub(super) struct Target {
     pub(super) identifier: Option<Arc<Identifier>>,
     /// The connections to one peer share it.
     pub(super) outage: Arc<Mutex<Outage>>,
-    /// The addresses from the last successful name resolution.
-    pub(super) last_resolved: Arc<Mutex<Option<Arc<[SocketAddr]>>>>,
+    /// The partition that cuts off a peer may cut off the resolver too.
+    pub(super) names: Arc<Names>,
 }
 
 impl Target {
@@ -130,29 +129,16 @@ impl Target {
         identifier.is_none_or(|identifier| identifier.gate.admits(&client.peer()))
     }
 
-    /// Resolves the peer's name. Falls back to the previous result if the resolver fails or is
-    /// slow, because the same partition may affect it.
-    async fn resolve(&self) -> Result<Arc<[SocketAddr]>, String> {
-        let last = lock(&self.last_resolved).clone();
-        let name = aqueduct_net::tokio::resolvable(&self.addr);
-        let lookup = tokio::net::lookup_host(&*name);
-        let found: Arc<[SocketAddr]> = match last {
-            None => lookup.await.map_err(|error| error.to_string())?.collect(),
-            Some(last) => match tokio::time::timeout(self.backoff_max, lookup).await {
-                Ok(Ok(found)) => found.collect(),
-                _ => last,
-            },
-        };
-        *lock(&self.last_resolved) = Some(found.clone());
-        Ok(found)
-    }
-
     /// Starts a handshake, and periodically starts another until one of them ends. A single
     /// handshake would be slow to notice that the path works again, because its SYN retransmissions
     /// back off.
     pub(super) async fn handshake(self) -> Result<RpcClient, String> {
         // Resolve only once, because an abandoned lookup keeps occupying a blocking thread.
-        let to = self.resolve().await?;
+        let to = self
+            .names
+            .resolve_within(&self.addr, self.backoff_max)
+            .await;
+        let to: Arc<[SocketAddr]> = to.map_err(|error| error.to_string())?.into();
         // There is no middlebox on loopback.
         let is_remote = to.iter().any(|it| !it.ip().to_canonical().is_loopback());
         let mut handshakes = JoinSet::new();

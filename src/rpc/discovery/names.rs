@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use aqueduct_net::tokio::{lookup_host, resolvable};
+use tokio::time::timeout;
 
 /// The most names that are remembered. Peers supply them.
 const NAMES_MAX: usize = 256;
 
-/// The addresses from the last successful lookup of each name.
+/// The addresses from the last successful lookup of each name. A pool has one target, named `()`.
 #[derive(Default, Debug)]
-pub struct Names(Mutex<BTreeMap<String, Known>>);
+pub struct Names<Name = String>(Mutex<BTreeMap<Name, Known>>);
 
 #[derive(Debug)]
 struct Known {
@@ -38,8 +40,23 @@ impl Names {
             Some(last) => Ok(last),
             None => {
                 let found = lookup_host(&*resolvable(name)).await.map(Vec::from_iter);
-                self.finish(name, found)
+                self.update(name.to_owned(), found)
             }
+        }
+    }
+
+    /// Like [`Names::resolve`], but waits only for `limit` if there are earlier addresses.
+    ///
+    /// # Errors
+    /// As [`Names::resolve`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn resolve_within(&self, name: &str, limit: Duration) -> io::Result<Vec<SocketAddr>> {
+        let last = self.lock().get(name).map(|it| it.addresses.clone());
+        match last {
+            Some(last) => timeout(limit, self.resolve(name)).await.unwrap_or(Ok(last)),
+            None => self.resolve(name).await,
         }
     }
 
@@ -50,14 +67,20 @@ impl Names {
         known.is_unanswered = !known.is_unanswered;
         (!known.is_unanswered).then(|| known.addresses.clone())
     }
+}
 
-    fn finish(
+impl<Name: Ord> Names<Name> {
+    /// Records the result of a lookup, and replaces an error with the last addresses, if any.
+    pub(crate) fn update(
         &self,
-        name: &str,
+        name: Name,
         found: io::Result<Vec<SocketAddr>>,
     ) -> io::Result<Vec<SocketAddr>> {
         let mut names = self.lock();
-        let last = names.remove(name).map(|it| it.addresses);
+        let last = names
+            .remove(&name)
+            .map(|it| it.addresses)
+            .filter(|it| !it.is_empty());
         let addresses = found.or_else(|error| last.ok_or(error))?;
         if names.len() == NAMES_MAX {
             names.pop_first();
@@ -66,11 +89,11 @@ impl Names {
             addresses: addresses.clone(),
             is_unanswered: false,
         };
-        names.insert(name.to_owned(), known);
+        names.insert(name, known);
         Ok(addresses)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Name, Known>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -81,15 +104,24 @@ mod tests {
 
     #[test]
     fn remembered_names_are_bounded_and_outlast_failures() {
-        let (names, found) = (Names::default(), vec!["127.0.0.1:1".parse().unwrap()]);
-        let fail = || names.finish("a", Err(io::ErrorKind::Other.into())).ok();
+        let (names, found) = (
+            Names::<String>::default(),
+            vec!["127.0.0.1:1".parse().unwrap()],
+        );
+        let fail = || {
+            names
+                .update("a".into(), Err(io::ErrorKind::Other.into()))
+                .ok()
+        };
         assert_eq!((names.begin("a"), fail()), (None, None));
-        names.finish("a", Ok(found.clone())).unwrap();
+        names.update("a".into(), Ok(found.clone())).unwrap();
         assert_eq!((names.begin("a"), fail()), (None, Some(found.clone())));
         let hung = [(); 3].map(|()| names.begin("a"));
         assert_eq!(hung, [None, Some(found.clone()), None]);
+        assert_eq!(names.update("a".into(), Ok(Vec::new())).unwrap(), []);
+        assert_eq!(fail(), None);
         for name in 0..2 * NAMES_MAX {
-            names.finish(&name.to_string(), Ok(found.clone())).unwrap();
+            names.update(name.to_string(), Ok(found.clone())).unwrap();
         }
         assert_eq!(names.lock().len(), NAMES_MAX);
     }
