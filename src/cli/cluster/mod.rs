@@ -1,6 +1,8 @@
 //! Code shared by the `kv` and `chain` commands.
 
 mod accepted;
+pub(crate) mod bench;
+pub(crate) mod demo;
 pub(crate) mod escape;
 pub(crate) mod keys;
 pub(crate) mod output;
