@@ -77,7 +77,7 @@ fn drive(state: State<Store>, lease: u64, mut bytes: &[u8]) {
             replica.start_branch(1);
             let _ = replica.propose(Time::ZERO, write);
         } else if let Ok(Upward::Recorded(report)) = Postcard.decode(message) {
-            let _ = replica.handle_recorded(report);
+            let _ = replica.handle_commit_report(report);
         } else if let Ok(Upward::Start(Some(index))) = Postcard.decode(message) {
             replica.open_downstream_after(index);
         } else if let Ok(offer) = Postcard.decode::<Offer>(message)
@@ -89,7 +89,7 @@ fn drive(state: State<Store>, lease: u64, mut bytes: &[u8]) {
         replica.on_persisted();
         while replica.poll_append().is_some() || replica.poll_ack().is_some() {}
         replica.on_marked(replica.mark());
-        while replica.poll_recorded().is_some() || replica.poll_recorded_outcome().is_some() {}
+        while replica.poll_commit_report().is_some() || replica.poll_recorded_outcome().is_some() {}
         assert!(replica.committed() <= replica.last());
     }
 }

@@ -83,7 +83,7 @@ impl<S: StateMachine> Downstream<'_, S> {
                 let message = self.next(&mut reader).await?;
                 self.shared.with(|core| match message {
                     Upward::Ack(ack) => core.replica.handle_ack(ack),
-                    Upward::Recorded(report) => core.replica.handle_recorded(report),
+                    Upward::Recorded(report) => core.replica.handle_commit_report(report),
                     Upward::Heartbeat | Upward::Start(_) => Ok(()),
                 })?;
             }

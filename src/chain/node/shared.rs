@@ -211,7 +211,7 @@ impl<S: StateMachine> Shared<S> {
             ),
             (replica.wants_append(), &self.wake_downstream),
             (
-                replica.wants_ack() || replica.wants_recorded(),
+                replica.wants_ack() || replica.wants_commit_report(),
                 &self.wake_upstream,
             ),
             (replica.may_promote() && !could_promote, &self.wake_control),

@@ -97,7 +97,11 @@ fn leave<S: StateMachine>(shared: &Shared<S>, why: impl ToString) -> LinkError {
 /// Returns the next message to the predecessor, together with the `Ack` that it contains.
 fn poll_upward<S: StateMachine>(replica: &mut Replica<S>) -> Option<(Ack, Upward)> {
     let ack = replica.poll_ack().map(|it| (it, Upward::Ack(it)));
-    ack.or_else(|| replica.poll_recorded().map(|it| (it, Upward::Recorded(it))))
+    ack.or_else(|| {
+        replica
+            .poll_commit_report()
+            .map(|it| (it, Upward::Recorded(it)))
+    })
 }
 
 struct Upstream<'a, S: StateMachine> {

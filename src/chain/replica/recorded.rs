@@ -30,15 +30,15 @@ impl<S: StateMachine> Replica<S> {
         (*index <= self.recorded_index()).then(|| self.poll_outcome())?
     }
 
-    /// Returns whether [`Replica::poll_recorded`] has a result.
-    pub fn wants_recorded(&self) -> bool {
+    /// Returns whether [`Replica::poll_commit_report`] has a result.
+    pub fn wants_commit_report(&self) -> bool {
         self.has_predecessor() && self.recorded.sent < self.recorded_index()
     }
 
     /// Returns the next report to the predecessor: the index that this replica and all later ones
     /// have recorded as committed.
-    pub fn poll_recorded(&mut self) -> Option<Ack> {
-        self.wants_recorded().then(|| {
+    pub fn poll_commit_report(&mut self) -> Option<Ack> {
+        self.wants_commit_report().then(|| {
             self.recorded.sent = self.recorded_index();
             Ack {
                 epoch: self.epoch,
@@ -47,11 +47,11 @@ impl<S: StateMachine> Replica<S> {
         })
     }
 
-    /// Handles a result of the successor's [`Replica::poll_recorded`].
+    /// Handles a result of the successor's [`Replica::poll_commit_report`].
     ///
     /// # Errors
     /// If it is from another epoch.
-    pub fn handle_recorded(&mut self, report: Ack) -> Result<(), Rejection> {
+    pub fn handle_commit_report(&mut self, report: Ack) -> Result<(), Rejection> {
         self.check_epoch(report.epoch)?;
         self.recorded.successor = self.recorded.successor.max(report.committed);
         Ok(())

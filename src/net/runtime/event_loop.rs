@@ -17,7 +17,6 @@ mod wait;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use aqueduct_proto::connection::Eviction;
 use aqueduct_proto::drive::{Handshakes, Received};
@@ -29,10 +28,12 @@ use super::context::WAKER;
 use super::context::mailbox::Command;
 use super::context::route_watch::ROUTE_WATCH;
 use super::driver_lock::WaitTarget;
-use super::shard::loop_state::{LoopState, Overdue};
+use super::shard::loop_state::{
+    Inbound, LoopState, Pending, Poller, Postponed, ReadySockets, Waits, datagram_count,
+};
 use super::shard::{Shard, ShardState};
 use super::sys::clock;
-use super::sys::socket::{RecvBatch, Remaining, is_icmp_error};
+use super::sys::socket::{Remaining, is_icmp_error};
 
 /// The most datagrams that one iteration receives, including empty and malformed ones. The GRO
 /// batches of the call that reaches the limit are still processed whole.
@@ -43,19 +44,6 @@ pub(crate) const CONNECTIONS_PER_ITERATION: usize = 32;
 /// The most deadlines that one iteration fires. Without a bound, an overloaded loop would send
 /// probes instead of reading the ACKs that make them unnecessary.
 const DEADLINES_PER_ITERATION: usize = 64;
-/// A large datagram counts toward [`DATAGRAMS_PER_ITERATION`] once per this many bytes. Otherwise,
-/// on loopback, one iteration could receive 64 full-size datagrams, which is more than a window.
-/// The sender would stall meanwhile, and the first datagrams would leave the CPU cache before the
-/// application reads them.
-const DATAGRAM_BYTES: usize = 8 << 10;
-/// Before a timer fires that a packet from the peer could cancel, the read-ahead queue is processed,
-/// and up to this many datagrams are read from the socket.
-/// An 8 MiB socket buffer holds this many at 2 KiB each. The limit keeps a flood from
-/// postponing timeouts forever.
-const DATAGRAMS_BEFORE_TIMEOUT: usize = 4_096;
-/// The most consecutive iterations that read only sockets known to be ready, without polling for
-/// events. This bounds the delay for the other sockets.
-const SKIPPED_POLLS_MAX: u32 = 8;
 /// A receive batch with fewer datagrams than this counts as short. If a short batch contains what
 /// the driving thread waits for, the iteration stops receiving, which saves that thread a system
 /// call.
@@ -84,12 +72,49 @@ pub(crate) struct WaitOptions {
 /// The event loop of a shard, as run by the holder of its driver lock.
 pub(crate) struct EventLoop<'a> {
     shard: &'a Arc<Shard>,
-    state: &'a mut LoopState,
+    poller: &'a mut Poller,
+    inbound: &'a mut Inbound,
+    ready: &'a mut ReadySockets,
+    postponed: &'a mut Postponed,
+    pending: &'a mut Pending,
+    waits: &'a mut Waits,
 }
 
 impl<'a> EventLoop<'a> {
     pub(crate) fn new(shard: &'a Arc<Shard>, state: &'a mut LoopState) -> Self {
-        EventLoop { shard, state }
+        let (poller, inbound, ready, postponed, pending, waits) = state.parts();
+        EventLoop {
+            shard,
+            poller,
+            inbound,
+            ready,
+            postponed,
+            pending,
+            waits,
+        }
+    }
+
+    /// Returns whether another iteration must run without waiting for an event, because the last one
+    /// left work undone or did not collect all events.
+    #[cfg(all(feature = "tokio", target_os = "linux"))]
+    pub(crate) fn has_more(&self) -> bool {
+        !self.is_idle() || self.poller.is_full() || self.ready.has_skipped_poll()
+    }
+
+    /// Returns how many connections the loop has flushed. The number wraps around.
+    #[cfg(all(feature = "tokio", target_os = "linux"))]
+    pub(crate) fn flushes(&self) -> usize {
+        self.pending.flushes()
+    }
+
+    fn is_idle(&self) -> bool {
+        let has_read = self.ready.is_empty() && !self.ready.has_errors();
+        has_read && self.postponed.is_empty() && self.pending.flush_list().is_empty()
+    }
+
+    /// Returns whether sockets are known to be readable, or the last poll did not collect all events.
+    fn has_unread(&self) -> bool {
+        !self.ready.is_empty() || self.poller.is_full()
     }
 
     /// Runs one iteration, waiting as `options` specifies.
@@ -116,17 +141,13 @@ impl<'a> EventLoop<'a> {
     }
 
     fn try_iterate(&mut self, options: &mut WaitOptions) -> io::Result<Flow> {
-        if !self.state.ready.is_empty()
-            && self.state.with_errors.is_empty()
-            && self.state.skipped_polls < SKIPPED_POLLS_MAX
-        {
-            self.state.skipped_polls += 1;
+        if self.ready.skip_poll() {
             let now = clock::now();
             if self.receive(now, WaitTarget::Nothing) > 0 {
                 return Ok(self.finish(now));
             }
         }
-        self.state.skipped_polls = 0;
+        self.ready.on_poll();
         let received = self.wait(options)?;
         let now = clock::now();
         Ok(match received {
@@ -138,15 +159,15 @@ impl<'a> EventLoop<'a> {
     /// Reads the sockets whose readiness events were already consumed, since polling would not
     /// report them again, and arms the timer. Returns false if work is left.
     pub(crate) fn finish_pending(&mut self) -> bool {
-        if self.state.has_consumed_event {
+        if self.ready.has_consumed_event() {
             let now = clock::now();
             if self.receive(now, WaitTarget::Nothing) > 0 {
                 self.wake_acceptors();
                 self.flush_remaining();
             }
         }
-        let is_done = self.state.with_errors.is_empty() && self.state.overdue.is_empty();
-        !self.state.has_consumed_event && is_done && self.arm_timer()
+        let is_done = !self.ready.has_errors() && self.postponed.is_empty();
+        !self.ready.has_consumed_event() && is_done && self.arm_timer()
     }
 
     /// Runs the steps of an iteration that follow the wait.
@@ -164,49 +185,43 @@ impl<'a> EventLoop<'a> {
         }
         self.flush(now);
         self.wake_acceptors();
-        if !(self.state.writable.is_empty() && self.state.retries.is_empty()) {
+        if self.pending.has_sockets() {
             self.send(now);
         }
         flow
     }
 
-    /// Adds a socket to the list of those to receive from.
-    fn mark_ready(&mut self, udp: &Arc<Udp>) {
-        if !udp.is_ready.swap(true, Ordering::Relaxed) {
-            self.state.ready.push_back(udp.clone());
-        }
-    }
-
     /// Adds each socket that reported an event to the lists for reading, writing and errors.
     fn dispatch_events(&mut self) {
-        if self.state.events.is_empty() {
+        if self.poller.events().is_empty() {
             return;
         }
-        if self.state.events.iter().any(|it| it.token() == ROUTE_WATCH) {
+        if self
+            .poller
+            .events()
+            .iter()
+            .any(|it| it.token() == ROUTE_WATCH)
+        {
             self.check_routes();
             self.shard.schedule_housekeeping(&self.shard.lock());
         }
         self.serve_links();
         let state = self.shard.lock();
         for event in self
-            .state
-            .events
+            .poller
+            .events()
             .iter()
             .filter(|event| event.token() != WAKER)
         {
             let Some(udp) = state.udp(event.token()) else {
                 continue;
             };
-            self.state.has_consumed_event = true;
-            let is_new = !udp.is_ready.swap(true, Ordering::Relaxed);
-            if is_new {
-                self.state.ready.push_back(udp.clone());
-            }
+            self.ready.on_event(udp);
             if event.is_writable() {
-                self.state.writable.push(udp.clone());
+                self.pending.on_writable(udp.clone());
             }
             if event.is_error() {
-                self.state.with_errors.push(udp.clone());
+                self.ready.on_error(udp.clone());
             }
         }
     }
@@ -231,28 +246,24 @@ impl<'a> EventLoop<'a> {
     /// is reached, or what the driver waits for (`target`) may have arrived. Returns the number of
     /// datagrams.
     fn receive(&mut self, now: Time, target: WaitTarget) -> usize {
-        if !self.state.with_errors.is_empty() {
-            for udp in std::mem::take(&mut self.state.with_errors) {
+        if self.ready.has_errors() {
+            for udp in self.ready.take_with_errors() {
                 if self.receive_errors(&udp, now) {
-                    self.state.with_errors.push(udp);
+                    self.ready.on_error(udp);
                 }
             }
         }
-        let (mut datagrams, touched) = (0, self.state.touched.len());
+        let (mut datagrams, touched) = (0, self.pending.flush_list().len());
         while datagrams < DATAGRAMS_PER_ITERATION {
-            let Some(udp) = self.state.ready.pop_front() else {
+            let Some((udp, ahead)) = self.ready.next() else {
                 break;
             };
-            if let Some(queue) = self
-                .state
-                .read_ahead
-                .take_if(|it| Arc::ptr_eq(&it.udp, &udp))
-            {
-                self.state.ready.push_back(udp);
+            if let Some(queue) = ahead {
+                self.ready.requeue(udp);
                 return datagrams + self.receive_ahead(queue, now);
             }
             let left = DATAGRAMS_PER_ITERATION - datagrams;
-            match udp.receive(&mut self.state.receiver, left, &mut self.state.received) {
+            match self.inbound.receive(&udp, left) {
                 Ok(remaining) => {
                     // Read the clock again. If the thread was preempted, the batch may have arrived
                     // after `now`, and the stale time would give an RTT sample below the true RTT.
@@ -260,19 +271,13 @@ impl<'a> EventLoop<'a> {
                     let count = self.deliver(&udp, Via::Socket, now);
                     datagrams += count;
                     udp.add_received(count);
-                    if self
-                        .state
-                        .hot
-                        .as_ref()
-                        .is_none_or(|hot| !Arc::ptr_eq(hot, &udp))
-                    {
-                        self.state.hot = Some(udp.clone());
-                    }
+                    self.ready.set_hot(&udp);
                     match remaining {
-                        Remaining::Nothing => udp.is_ready.store(false, Ordering::Relaxed),
-                        Remaining::Unknown => self.state.ready.push_back(udp),
+                        Remaining::Nothing => self.ready.on_empty(&udp),
+                        Remaining::Unknown => self.ready.requeue(udp),
                     }
-                    let is_enough = self.state.touched.len() >= touched + CONNECTIONS_PER_ITERATION;
+                    let is_enough =
+                        self.pending.flush_list().len() >= touched + CONNECTIONS_PER_ITERATION;
                     if is_enough || (count < SHORT_BATCH && self.may_have_received(target)) {
                         break;
                     }
@@ -281,15 +286,15 @@ impl<'a> EventLoop<'a> {
                     datagrams += 1;
                     udp.add_received(1);
                     self.receive_errors(&udp, now);
-                    self.state.ready.push_back(udp);
+                    self.ready.requeue(udp);
                 }
                 Err(_) if self.receive_on_spare(&udp, now) => {
                     datagrams += 1;
                     udp.add_received(1);
-                    self.state.ready.push_back(udp);
+                    self.ready.requeue(udp);
                 }
                 Err(error) => {
-                    udp.is_ready.store(false, Ordering::Relaxed);
+                    self.ready.on_empty(&udp);
                     if error.kind() != io::ErrorKind::WouldBlock {
                         // Datagrams may still be queued. Register the socket again, because
                         // otherwise no event would report them.
@@ -298,13 +303,10 @@ impl<'a> EventLoop<'a> {
                 }
             }
         }
-        if self.state.touched.len() >= touched + behind::CONNECTIONS_MIN {
-            self.start_reading_ahead();
+        if self.pending.flush_list().len() >= touched + behind::CONNECTIONS_MIN {
+            self.ready.start_reading_ahead();
         }
-        if self.state.ready.is_empty() {
-            self.state.has_consumed_event = false;
-            self.state.bulk_senders.clear();
-        } else if datagrams >= DATAGRAMS_PER_ITERATION {
+        if !self.ready.end_round() && datagrams >= DATAGRAMS_PER_ITERATION {
             self.count_bulk_senders(now);
         }
         datagrams
@@ -314,10 +316,12 @@ impl<'a> EventLoop<'a> {
     fn may_have_received(&self, target: WaitTarget) -> bool {
         match target {
             WaitTarget::Nothing => false,
-            WaitTarget::Packet(handle) => {
-                self.state.touched.iter().any(|conn| conn.handle == handle)
-            }
-            WaitTarget::Accept => self.state.admitted > 0,
+            WaitTarget::Packet(handle) => self
+                .pending
+                .flush_list()
+                .iter()
+                .any(|conn| conn.handle == handle),
+            WaitTarget::Accept => self.pending.has_admitted(),
         }
     }
 
@@ -334,23 +338,21 @@ impl<'a> EventLoop<'a> {
             udp,
             via,
             now,
-            touched: &mut self.state.touched,
-            admitted: &mut self.state.admitted,
+            pending: self.pending,
         };
-        for (index, batch) in self.state.received.iter().enumerate() {
-            if batch.truncated {
-                routes.state.endpoint.on_truncated();
-                count += 1;
-                continue;
-            }
-            self.state.receiver.select(index);
-            routes.deliver(&mut Received::new(
-                self.state.receiver.buffer(batch.len),
-                batch.stride,
-                &batch.meta,
-            ));
-            count += datagram_count(batch);
-        }
+        self.inbound.for_each(
+            #[inline(always)]
+            |batch, receiver| {
+                if batch.truncated {
+                    routes.state.endpoint.on_truncated();
+                    count += 1;
+                } else {
+                    let buffer = receiver.buffer(batch.len);
+                    routes.deliver(&mut Received::new(buffer, batch.stride, &batch.meta));
+                    count += datagram_count(batch);
+                }
+            },
+        );
         self.serve_endpoint(&mut state, now);
         count
     }
@@ -379,13 +381,13 @@ impl<'a> EventLoop<'a> {
             tracing::warn!(peer = %conn.peer, ?now, "aborted a stalled connection: the endpoint's memory budget is exhausted");
         }
         if SharedConnection::touch(&mut held) {
-            self.state.touched.push_back(conn.clone());
+            self.pending.flush_later(conn.clone());
         }
     }
 
     /// Fires the expired deadlines of connections, then runs the shard's housekeeping if it is due.
     fn fire(&mut self, now: Time) -> Flow {
-        if !self.state.overdue.is_empty() {
+        if !self.postponed.is_empty() {
             self.fire_overdue(now);
         }
         if !self.shard.context.timers().is_any_due(now) {
@@ -398,7 +400,7 @@ impl<'a> EventLoop<'a> {
             };
             let conn = self.shard.lock().conn(handle).cloned();
             match conn {
-                Some(conn) if conn.is_overdue(now) => self.postpone(conn, now),
+                Some(conn) if conn.is_overdue(now) => self.postponed.add(conn, now, self.ready),
                 Some(conn) => self.fire_one(conn, now),
                 None => {}
             }
@@ -411,7 +413,7 @@ impl<'a> EventLoop<'a> {
             self.check_routes();
         }
         self.start_handshakes();
-        self.state.retries.extend(self.shard.run_housekeeping(now));
+        self.pending.add_retries(self.shard.run_housekeeping(now));
         if self.shard.check_finished() {
             Flow::Stop
         } else {
@@ -419,58 +421,29 @@ impl<'a> EventLoop<'a> {
         }
     }
 
-    /// Holds back an expired timer until the connection's socket has been read, because the missing
-    /// ACK may be queued there. Later iterations read it at their usual pace. Reading it all now
-    /// would wake more applications than can respond before their ACKs are due.
-    fn postpone(&mut self, conn: Arc<SharedConnection>, since: Time) {
-        if std::mem::replace(&mut conn.lock().postponed, true) {
-            return;
-        }
-        self.mark_ready(conn.udp());
-        let received = conn.udp().received();
-        let queue = self.state.read_ahead.as_ref();
-        let backlog = queue
-            .filter(|it| Arc::ptr_eq(&it.udp, conn.udp()))
-            .map_or(0, |it| it.datagrams);
-        self.state.overdue.push_back(Overdue {
-            conn,
-            since,
-            received,
-            backlog,
-        });
-    }
-
     /// Fires the postponed timers whose sockets have been read. A loop that is behind with reading
     /// fires only one, because probes would add to its load.
     fn fire_overdue(&mut self, now: Time) {
-        let is_read = |it: &Overdue| {
-            let udp = it.conn.udp();
-            !udp.is_ready.load(Ordering::Relaxed)
-                || udp.received().wrapping_sub(it.received) >= it.backlog + DATAGRAMS_BEFORE_TIMEOUT
-        };
-        let mut left = if self.state.has_unread() {
+        let mut left = if self.has_unread() {
             1
         } else {
             DEADLINES_PER_ITERATION
         };
-        while left > 0 && self.state.overdue.front().is_some_and(is_read) {
-            let Some(Overdue { conn, since, .. }) = self.state.overdue.pop_front() else {
+        while left > 0 {
+            let Some((conn, since)) = self.postponed.pop_read(self.ready) else {
                 break;
             };
             if conn.has_tcp {
                 self.read_links_of(&conn);
             }
-            let mut held = conn.lock();
-            held.postponed = false;
-            let deadline = held.deadline;
-            drop(held);
+            let deadline = conn.lock().deadline;
             match deadline {
                 Some(at) if at <= since => {
                     self.fire_one(conn, clock::now().max(now));
                     left -= 1;
                 }
                 // A packet has moved the deadline, and that one has expired too.
-                Some(at) if at <= now => self.postpone(conn, now),
+                Some(at) if at <= now => self.postponed.add(conn, now, self.ready),
                 _ => {}
             }
         }
@@ -478,17 +451,8 @@ impl<'a> EventLoop<'a> {
 
     fn fire_one(&mut self, conn: Arc<SharedConnection>, now: Time) {
         if SharedConnection::touch(&mut conn.fire(now)) {
-            self.state.touched.push_back(conn);
+            self.pending.flush_later(conn);
         }
-    }
-}
-
-/// Returns how much a batch counts toward [`DATAGRAMS_PER_ITERATION`].
-#[inline(always)]
-fn datagram_count(batch: &RecvBatch) -> usize {
-    match batch.stride.clamp(1, DATAGRAM_BYTES) {
-        unit if batch.len <= unit => 1,
-        unit => batch.len.div_ceil(unit),
     }
 }
 

@@ -17,7 +17,6 @@ pub(super) mod loop_state;
 mod orphans;
 mod pacer_lock;
 mod peers;
-pub(super) mod read_ahead;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 pub(super) mod task_state;
 pub(super) mod watched;

@@ -5,19 +5,15 @@ mod blocking;
 mod polling;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::time::Time;
 
-use super::driver_lock::{Pickup, Role, TICK, Ticket, WaitTarget};
+use super::driver_lock::{Pickup, Role, Ticket, WaitTarget};
 use super::event_loop::{EventLoop, Flow, WaitOptions};
 use super::shard::Shard;
-use super::shard::loop_state::LoopState;
+use super::shard::loop_state::{LoopState, Wait};
 use super::sys::{Standby, clock};
-
-/// After this many consecutive brief waits, the thread is expected to block again at once.
-const HOT_STREAK: u8 = 8;
 
 /// A blocked thread, which drives the event loop while it holds the driver lock.
 #[derive(Debug)]
@@ -87,19 +83,12 @@ impl<'s> Waiting<'s> {
         let Some(loop_state) = self.ticket.held() else {
             return Some(Pickup::Immediate);
         };
-        let mut is_hot = false;
-        if let Some(driving) = &self.driving {
-            let now = clock::now();
-            let period = now - std::mem::replace(&mut loop_state.wait_ended_at, now);
-            let (waited, slept) = (now - driving.began, driving.options.slept);
-            loop_state.spin.on_wait(driving.budget, waited, slept);
-            let is_brief = period < TICK / 2 || (self.is_streaming && waited < TICK);
-            loop_state.brief_waits = match is_brief {
-                true => loop_state.brief_waits.saturating_add(1),
-                false => 0,
-            };
-            is_hot = loop_state.brief_waits >= HOT_STREAK;
-        }
+        let is_hot = self
+            .driving
+            .as_ref()
+            .is_some_and(|Driving { wait, options }| {
+                (loop_state.waits()).end(*wait, clock::now(), options.slept, self.is_streaming)
+            });
         EventLoop::new(self.shard, loop_state).guard(|event_loop| {
             event_loop.flush_remaining();
             let may_defer = is_hot || !Standby::CAN_WATCH;
@@ -130,25 +119,18 @@ impl Drop for Waiting<'_> {
 /// The state of a wait in which this thread drives the event loop.
 #[derive(Debug)]
 struct Driving {
-    began: Time,
-    /// How long the wait may busy-poll before it sleeps.
-    budget: Duration,
+    wait: Wait,
     options: WaitOptions,
 }
 
 impl Driving {
-    fn begin(target: WaitTarget, state: &LoopState, mode: BusyPoll) -> Self {
-        let began = clock::now();
-        let budget = state.spin.budget(state.contention.restrict(mode, began));
+    fn begin(target: WaitTarget, state: &mut LoopState, mode: BusyPoll) -> Self {
+        let wait = state.waits().begin(mode, clock::now());
         let options = WaitOptions {
             target,
-            spin_until: began + budget,
+            spin_until: wait.spin_until(),
             ..WaitOptions::default()
         };
-        Driving {
-            began,
-            budget,
-            options,
-        }
+        Driving { wait, options }
     }
 }

@@ -343,9 +343,8 @@ impl Connection {
             .filter(|_| self.probes_due == 1)
             .unwrap_or(self.mtu.timeout_probe_size(timeouts));
         let size = usize::from(size.min(self.datagram_size()));
-        let in_flight = self.buffers.sender.snd_una() < self.buffers.sender.snd_nxt();
-        let unsent = self.buffers.sender.end().min(self.buffers.sender.limit())
-            > self.buffers.sender.snd_nxt();
+        let in_flight = self.buffers.sender.has_unacked();
+        let unsent = self.buffers.sender.has_unsent_in_window();
         let built = if self.reach.routing.is_over_tcp() {
             self.build_liveness(now, size, batch)
         } else if timeouts > DATA_TIMEOUTS_MAX && self.is_confirmed() {
@@ -476,8 +475,7 @@ impl Connection {
             true => 0,
             false => u16::try_from(len).unwrap_or(u16::MAX),
         };
-        let last = self.buffers.sender.snd_nxt() == self.buffers.sender.end()
-            && !self.buffers.sender.has_lost();
+        let last = self.buffers.sender.has_sent_all() && !self.buffers.sender.has_lost();
         if contents.mtu_probe.is_none() {
             self.mtu.on_sent(number, size);
         }

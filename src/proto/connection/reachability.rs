@@ -31,7 +31,7 @@ impl Connection {
 
     #[inline(never)]
     pub(super) fn situation(&self) -> Situation {
-        let has_unacked = self.buffers.sender.snd_una() < self.buffers.sender.snd_nxt();
+        let has_unacked = self.buffers.sender.has_unacked();
         Situation {
             now: self.latest,
             stage: match self.phase {

@@ -277,7 +277,7 @@ impl Endpoint {
     ) -> Result<Destination, DropReason> {
         let packet = incoming.packet()?;
         if self.time_wait.contains(incoming.now, dcid) {
-            return self.late(incoming, dcid, &packet);
+            return self.packet_in_time_wait(incoming, dcid, &packet);
         }
         match packet.options.cookie {
             Some(cookie) => self.third_packet(incoming, dcid, cookie, &packet),
@@ -286,7 +286,7 @@ impl Endpoint {
     }
 
     /// Handles a numbered packet in TIME_WAIT. The peer may have missed the final ACK.
-    fn late(
+    fn packet_in_time_wait(
         &mut self,
         incoming: &mut Incoming<'_, '_>,
         dcid: ConnectionId,

@@ -393,7 +393,8 @@ impl Failure {
         let evidence = self.lost_link_evidence();
         let mut limit = self.limit(evidence, is);
         if evidence == Evidence::Resets && !limit.is_zero() && !is.is_loopback {
-            // The client may have seen no reset, and needs time to come back after a block.
+            // A middlebox may have reset only this end. An idle client then notices nothing until
+            // its next probe, so wait for that too.
             limit = limit.saturating_add(IDLE_CLIENT_DEFAULT);
         }
         Some((Absence::PortClosed, since + limit.max(SWITCH_MIN)))

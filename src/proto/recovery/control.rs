@@ -317,8 +317,8 @@ impl Control {
             delivered: self.delivery.delivered(),
             lost: self.delivery.lost(),
             rtt: ack.rtt.map(Nanos::duration),
-            srtt: or_initial(rtt.smoothed_nanos()),
-            min_rtt: or_initial(min_rtt),
+            srtt: rtt_or_initial(rtt.smoothed_nanos()),
+            min_rtt: rtt_or_initial(min_rtt),
             rate,
             cwnd_limited,
         };
@@ -353,6 +353,6 @@ impl Control {
 
 /// Returns `rtt`, or the initial RTT before the first sample.
 #[inline(always)]
-fn or_initial(rtt: Option<Nanos>) -> Duration {
+fn rtt_or_initial(rtt: Option<Nanos>) -> Duration {
     rtt.unwrap_or(Nanos::of(INITIAL_RTT)).duration()
 }

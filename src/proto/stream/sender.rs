@@ -252,6 +252,24 @@ impl Sender {
         self.buffer.snd_una()
     }
 
+    /// Returns whether sent data awaits its ACK.
+    #[inline]
+    pub(crate) fn has_unacked(&self) -> bool {
+        self.snd_una() < self.snd_nxt()
+    }
+
+    /// Returns whether all written data has been sent at least once.
+    #[inline]
+    pub(crate) fn has_sent_all(&self) -> bool {
+        self.snd_nxt() == self.end()
+    }
+
+    /// Returns whether the peer's window allows data that has yet to be sent.
+    #[inline]
+    pub(crate) fn has_unsent_in_window(&self) -> bool {
+        self.end().min(self.limit()) > self.snd_nxt()
+    }
+
     pub(crate) fn snd_nxt(&self) -> Offset {
         self.buffer.snd_nxt()
     }

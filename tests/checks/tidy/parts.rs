@@ -22,6 +22,12 @@ const HOLDERS: &[(&str, &str, &str)] = &[
         "src/proto/congestion/bbr",
         "control probe_bw probe_rtt startup undo",
     ),
+    (
+        "EventLoop",
+        "src/net/runtime/event_loop",
+        "behind errors failover flush forwarded handshakes links wait",
+    ),
+    ("EventLoop", "src/net/runtime/shard/loop_state", ""),
 ];
 
 #[test]
@@ -45,5 +51,23 @@ fn no_part_names_its_holder() {
     assert_none(
         violations,
         "Pass a part what it needs as arguments, and let it return its results.",
+    );
+}
+
+#[test]
+fn the_state_of_the_event_loop_has_no_open_fields() {
+    let paths = [
+        "src/net/runtime/shard/loop_state.rs",
+        "src/net/runtime/shard/loop_state",
+    ];
+    let is_open_field = |line: &str| {
+        let mut words = line.split_whitespace();
+        words.next().is_some_and(|it| it.starts_with("pub"))
+            && words.next().is_some_and(|it| it.ends_with(':'))
+    };
+    let files = paths.into_iter().flat_map(implementation);
+    assert_none(
+        files.flat_map(|it| it.find_lines(is_open_field)),
+        "Give the part a method that keeps its invariant.",
     );
 }

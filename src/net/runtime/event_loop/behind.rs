@@ -8,7 +8,7 @@ use super::routes::{Routes, Via};
 use super::{
     CONNECTIONS_PER_ITERATION, DATAGRAMS_PER_ITERATION, EventLoop, datagram_count, is_transient,
 };
-use crate::runtime::shard::read_ahead::ReadAhead;
+use crate::runtime::shard::loop_state::read_ahead::ReadAhead;
 use crate::runtime::sys::clock;
 use crate::runtime::sys::socket::Remaining;
 use crate::runtime::udp::credit::needs_grants;
@@ -22,28 +22,16 @@ impl EventLoop<'_> {
     /// faster without it.
     #[inline(never)]
     pub(super) fn count_bulk_senders(&mut self, now: Time) {
-        let senders = &mut self.state.bulk_senders;
-        for conn in &self.state.touched {
+        for conn in self.pending.flush_list() {
             let udp = conn.udp();
-            if udp.single || senders.contains(&conn.handle) {
-                continue;
-            }
-            if conn.lock().connection().inflow().is_some_and(needs_grants) {
-                senders.push(conn.handle);
-            }
-            if senders.len() > udp.credit.grants() {
+            let is_bulk = || conn.lock().connection().inflow().is_some_and(needs_grants);
+            if !udp.single
+                && self
+                    .ready
+                    .count_sender(conn.handle, is_bulk, udp.credit.grants())
+            {
                 udp.credit.on_bottleneck(now);
-                senders.clear();
             }
-        }
-    }
-
-    /// Starts reading ahead, if the last active socket is a shared one and still readable.
-    pub(super) fn start_reading_ahead(&mut self) {
-        if let Some(udp) = self.state.ready.back().filter(|it| !it.single) {
-            self.state
-                .read_ahead
-                .get_or_insert_with(|| ReadAhead::new(udp.clone()));
         }
     }
 
@@ -52,16 +40,18 @@ impl EventLoop<'_> {
     #[inline(never)]
     pub(super) fn receive_ahead(&mut self, mut queue: ReadAhead, now: Time) -> usize {
         self.fill(&mut queue, now);
-        let (shard, udp) = (self.shard, queue.udp.clone());
+        let (shard, udp) = (self.shard, queue.udp().clone());
         let mut state = shard.lock();
         let now = state.now(clock::now().max(now));
-        let (mut count, enough) = (0, self.state.touched.len() + CONNECTIONS_PER_ITERATION);
-        while count < DATAGRAMS_PER_ITERATION && self.state.touched.len() < enough {
+        let (mut count, enough) = (
+            0,
+            self.pending.flush_list().len() + CONNECTIONS_PER_ITERATION,
+        );
+        while count < DATAGRAMS_PER_ITERATION && self.pending.flush_list().len() < enough {
             let Some((batch, mut bytes)) = queue.pop() else {
                 break;
             };
             count += datagram_count(&batch);
-            queue.datagrams -= datagram_count(&batch);
             if batch.truncated {
                 state.endpoint.on_truncated();
                 continue;
@@ -72,8 +62,7 @@ impl EventLoop<'_> {
                 udp: &udp,
                 via: Via::Socket,
                 now,
-                touched: &mut self.state.touched,
-                admitted: &mut self.state.admitted,
+                pending: self.pending,
             }
             .deliver(&mut Received::new(
                 Buffer::Bytes(&mut bytes),
@@ -83,9 +72,7 @@ impl EventLoop<'_> {
         }
         self.serve_endpoint(&mut state, now);
         udp.add_received(count);
-        // No event will report what is in the queue.
-        self.state.has_consumed_event = true;
-        self.state.read_ahead = Some(queue).filter(|it| !it.is_empty());
+        self.ready.keep(queue);
         count
     }
 
@@ -94,23 +81,16 @@ impl EventLoop<'_> {
     fn fill(&mut self, queue: &mut ReadAhead, now: Time) {
         let mut errors = 0..DATAGRAMS_PER_ITERATION;
         while !queue.is_full() {
-            let (receiver, received) = (&mut self.state.receiver, &mut self.state.received);
-            let remaining = match queue
-                .udp
-                .receive(receiver, DATAGRAMS_PER_ITERATION, received)
-            {
+            let remaining = match self.inbound.receive(queue.udp(), DATAGRAMS_PER_ITERATION) {
                 Ok(remaining) => remaining,
                 Err(error) if is_transient(&error) && errors.next().is_some() => {
-                    self.receive_errors(&queue.udp, now);
+                    self.receive_errors(queue.udp(), now);
                     continue;
                 }
                 Err(_) => return,
             };
-            for (index, batch) in received.iter().enumerate() {
-                receiver.select(index);
-                queue.push(*batch, receiver.bytes(batch.len));
-                queue.datagrams += datagram_count(batch);
-            }
+            self.inbound
+                .for_each(|batch, receiver| queue.push(*batch, receiver.bytes(batch.len)));
             if remaining == Remaining::Nothing {
                 return;
             }

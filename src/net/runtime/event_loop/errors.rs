@@ -19,27 +19,21 @@ impl EventLoop<'_> {
     /// quotes. Returns true if the queue may hold more.
     pub(super) fn receive_errors(&mut self, udp: &Arc<Udp>, now: Time) -> bool {
         for _ in 0..ERRORS_PER_ITERATION {
-            let Some(report) = udp.receive_error(&mut self.state.receiver) else {
+            let Some((IcmpReport { error, to, .. }, quoted)) = self.inbound.receive_error(udp)
+            else {
                 return false;
             };
-            self.handle_icmp(udp, now, &report);
-        }
-        true
-    }
-
-    fn handle_icmp(&mut self, udp: &Arc<Udp>, now: Time, report: &IcmpReport) {
-        let Some(error) = report.error else {
-            return;
-        };
-        let quoted = self.state.receiver.bytes(report.quoted);
-        match route_icmp(self.shard, udp, now, (report.to, error, quoted)) {
-            Some(to_flush) => self.state.touched.extend(to_flush),
-            None => {
-                if let Some(group) = self.shard.group() {
-                    group.forward_error(report.to, error, quoted);
-                }
+            let Some(error) = error else { continue };
+            match (
+                route_icmp(self.shard, udp, now, (to, error, quoted)),
+                self.shard.group(),
+            ) {
+                (Some(Some(conn)), _) => self.pending.flush_later(conn),
+                (None, Some(group)) => group.forward_error(to, error, quoted),
+                (Some(None), _) | (None, None) => {}
             }
         }
+        true
     }
 }
 

@@ -34,7 +34,7 @@ impl EventLoop<'_> {
                 let now = held.now(clock::now());
                 held.connection().handle_new_route(now);
                 if SharedConnection::touch(&mut held) {
-                    self.state.touched.push_back(conn.shared.clone());
+                    self.pending.flush_later(conn.shared.clone());
                 }
             }
         }
@@ -42,11 +42,9 @@ impl EventLoop<'_> {
 
     /// Receives one batch from the spare socket of `udp`. Returns false if there is none.
     pub(super) fn receive_on_spare(&mut self, udp: &Arc<Udp>, now: Time) -> bool {
-        let Some(batch) = udp.receive_on_spare(&mut self.state.receiver) else {
+        if !self.inbound.receive_on_spare(udp) {
             return false;
-        };
-        self.state.received.clear();
-        self.state.received.push(batch);
+        }
         self.deliver(udp, Via::Spare, clock::now().max(now));
         true
     }

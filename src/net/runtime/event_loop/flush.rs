@@ -21,17 +21,16 @@ impl EventLoop<'_> {
     /// bytes on average. Those with more to send stay on the list, and the next iteration does not
     /// sleep.
     pub(super) fn flush(&mut self, mut now: Time) {
-        self.state.served = self.state.served.wrapping_add(self.state.touched.len());
-        let quantum = if self.state.touched.len() > 1 {
+        let quantum = if self.pending.flush_list().len() > 1 {
             QUANTUM
         } else {
             usize::MAX
         };
-        for count in 1..=self.state.touched.len() {
+        for count in 1..=self.pending.flush_list().len() {
             if count % FLUSHES_PER_CLOCK_READING == 0 {
                 now = now.max(clock::now());
             }
-            let Some(conn) = self.state.touched.pop_front() else {
+            let Some(conn) = self.pending.next_to_flush() else {
                 return;
             };
             let mut state = conn.lock();
@@ -40,7 +39,7 @@ impl EventLoop<'_> {
             }
             let now = state.now(now);
             if self.shard.flush(&conn, state, now, quantum) {
-                self.state.touched.push_back(conn);
+                self.pending.flush_later(conn);
             }
         }
     }
@@ -50,7 +49,7 @@ impl EventLoop<'_> {
     /// lock. That thread would then block again, because its client's request would still be in the
     /// socket.
     pub(super) fn wake_acceptors(&mut self) {
-        let admitted = std::mem::take(&mut self.state.admitted);
+        let admitted = self.pending.take_admitted();
         if admitted == 0 {
             return;
         }
@@ -63,17 +62,17 @@ impl EventLoop<'_> {
 
     /// Flushes until the flush list is empty, because the next iteration may not run soon.
     pub(crate) fn flush_remaining(&mut self) {
-        while !self.state.touched.is_empty() {
+        while !self.pending.flush_list().is_empty() {
             self.flush(clock::now());
         }
     }
 
     /// Retries packets that a full socket or device queue refused, and resumes their connections.
     pub(super) fn send(&mut self, now: Time) {
-        for udp in std::mem::take(&mut self.state.writable) {
+        for udp in self.pending.take_writable() {
             self.flush_socket(&udp, now);
         }
-        for udp in std::mem::take(&mut self.state.retries) {
+        for udp in self.pending.take_retries() {
             let freed = if udp.is_congested() {
                 udp.retry(now)
             } else {
@@ -116,7 +115,7 @@ impl EventLoop<'_> {
     ) {
         let now = state.now(now);
         if self.shard.flush(conn, state, now, QUANTUM) {
-            self.state.touched.push_back(conn.clone());
+            self.pending.flush_later(conn.clone());
         }
     }
 }

@@ -26,15 +26,15 @@ impl EventLoop<'_> {
                     udp,
                     via: Via::OtherShard,
                     now,
-                    touched: &mut self.state.touched,
-                    admitted: &mut self.state.admitted,
+                    pending: self.pending,
                 }
                 .deliver(&mut Received::one(&mut bytes.to_vec(), meta));
                 self.serve_endpoint(&mut state, now);
             }
             ForwardedPacket::Error { to, error, quoted } => {
-                let to_flush = route_icmp(shard, udp, now, (*to, *error, quoted));
-                self.state.touched.extend(to_flush.flatten());
+                if let Some(Some(conn)) = route_icmp(shard, udp, now, (*to, *error, quoted)) {
+                    self.pending.flush_later(conn);
+                }
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::runtime::sys::clock;
 impl EventLoop<'_> {
     /// Runs one slice of them. The signatures are computed without the shard's lock.
     pub(super) fn start_handshakes(&mut self) {
-        let (shard, has_unread) = (self.shard, self.state.has_unread());
+        let (shard, has_unread) = (self.shard, self.has_unread());
         let next =
             || Handshakes::of(&mut shard.lock().endpoint).poll_start(clock::now(), has_unread);
         while let Some(handle) = next() {

@@ -18,15 +18,13 @@ use crate::runtime::sys::{Token, clock};
 use crate::runtime::tcp::acceptor::ACCEPTOR;
 use crate::runtime::tcp::{TcpLink, is_link};
 
-/// The size of one read.
-const READ_BYTES: usize = 64 << 10;
 /// The most reads of one link per event, so that other sockets and timers are not starved.
 const READS_MAX: usize = 4;
 
 impl EventLoop<'_> {
     /// Serves the TCP sockets that have reported an event.
     pub(super) fn serve_links(&mut self) {
-        let tokens = self.state.events.iter().map(|event| event.token());
+        let tokens = self.poller.events().iter().map(|event| event.token());
         let mut tokens = tokens
             .filter(|it| is_link(*it) || *it == ACCEPTOR)
             .peekable();
@@ -114,7 +112,7 @@ impl EventLoop<'_> {
         let now = held.now(clock::now());
         act(held.connection(), now);
         if SharedConnection::touch(&mut held) {
-            self.state.touched.push_back(conn.clone());
+            self.pending.flush_later(conn.clone());
         }
     }
 
@@ -151,9 +149,8 @@ impl EventLoop<'_> {
     }
 
     fn read_link(&mut self, link: &TcpLink) -> io::Result<()> {
-        self.state.link_buffer.resize(READ_BYTES, 0);
         for _ in 0..READS_MAX {
-            match link.read(&mut self.state.link_buffer) {
+            match link.read(self.inbound.link_buffer()) {
                 Ok(0) => return Err(link.end_of_stream().into()),
                 Ok(_) if link.is_finishing() => {}
                 Ok(len) => self.deliver_from_link(link, len).map_err(invalid)?,
@@ -179,12 +176,11 @@ impl EventLoop<'_> {
             udp: &udp,
             via: Via::Link(link),
             now,
-            touched: &mut self.state.touched,
-            admitted: &mut self.state.admitted,
+            pending: self.pending,
         };
         let result = deframer
             .get_or_insert_default()
-            .feed(&mut self.state.link_buffer[..len], |packet| {
+            .feed(&mut self.inbound.link_buffer()[..len], |packet| {
                 routes.deliver(&mut Received::one(packet, &meta))
             });
         self.serve_endpoint(&mut state, now);

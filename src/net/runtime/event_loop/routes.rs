@@ -2,7 +2,6 @@
 //!
 //! The core does the routing itself, in `src/proto/drive/receive.rs`.
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -16,6 +15,7 @@ use aqueduct_proto::wire::{Meta, Transmit, Transport};
 
 use crate::runtime::connection::{ConnectionState, SharedConnection, Udp};
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
+use crate::runtime::shard::loop_state::Pending;
 use crate::runtime::shard::{Backlog, Shard, ShardState};
 use crate::runtime::tcp::TcpLink;
 use crate::runtime::totals::Direction;
@@ -28,10 +28,7 @@ pub(super) struct Routes<'a> {
     pub(super) udp: &'a Arc<Udp>,
     pub(super) via: Via<'a>,
     pub(super) now: Time,
-    /// The flush list.
-    pub(super) touched: &'a mut VecDeque<Arc<SharedConnection>>,
-    /// The number of connections that were added to the accept queue.
-    pub(super) admitted: &'a mut usize,
+    pub(super) pending: &'a mut Pending,
 }
 
 /// Where datagrams have arrived.
@@ -111,7 +108,7 @@ impl Routes<'_> {
             self.on_opened(&conn);
         }
         if is_new {
-            self.touched.push_back(conn);
+            self.pending.flush_later(conn);
         }
         Some(())
     }
@@ -246,7 +243,7 @@ impl Routes<'_> {
         }
         // The connection needs its first deadline, whatever becomes of the packet.
         SharedConnection::touch(&mut conn.lock());
-        self.touched.push_back(conn.clone());
+        self.pending.flush_later(conn.clone());
         self.deliver_to(conn.clone(), datagrams);
         if !backlog.config.is_secure() {
             self.enqueue(conn);
@@ -268,7 +265,7 @@ impl Routes<'_> {
     fn enqueue(&mut self, conn: Arc<SharedConnection>) {
         if let Some(backlog) = self.state.backlog.clone() {
             backlog.push(OwnedConnection(ConnectionRef::new(self.shard, conn)));
-            *self.admitted += 1;
+            self.pending.on_admitted();
             (self.state.history).with(Direction::Incoming, |totals| totals.accepted += 1);
             if !backlog.has_room() {
                 self.stop_admitting(&backlog);

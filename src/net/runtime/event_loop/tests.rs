@@ -24,7 +24,7 @@ use super::{DATAGRAMS_PER_ITERATION, EventLoop, WaitOptions};
 use crate::runtime::connection::{ConnectionState, SharedConnection, Side, Udp};
 use crate::runtime::driver_lock::WaitTarget;
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
-use crate::runtime::shard::loop_state::LoopState;
+use crate::runtime::shard::loop_state::{DATAGRAMS_BEFORE_TIMEOUT, LoopState};
 use crate::runtime::shard::{Backlog, Shard};
 use crate::runtime::sys::clock;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
@@ -76,7 +76,7 @@ impl Host {
     /// Runs iterations at the time `now` without polling, until no timeout is postponed.
     fn settle(&mut self, now: Time) {
         self.event_loop().serve(now, WaitTarget::Nothing);
-        while !self.loop_state.overdue.is_empty() {
+        while !self.event_loop().postponed.is_empty() {
             self.event_loop().serve(now, WaitTarget::Nothing);
         }
     }
@@ -310,7 +310,7 @@ fn postponed_timeout_is_queued_once_and_still_fires() {
         rig.conn.lock().deadline = Some(due);
         (rig.client.shard.context.timers()).set(rig.conn.handle, Some(due));
         rig.client.event_loop().fire(due);
-        assert_eq!(rig.client.loop_state.overdue.len(), 1);
+        assert_eq!(rig.client.event_loop().postponed.len(), 1);
     }
     rig.client.settle(due);
     assert_eq!(rig.conn.lock().connection().pto_count(), 1);
@@ -347,19 +347,16 @@ fn truncated_datagram_is_counted_but_not_parsed() {
     let mut side = Host::new(1);
     let junk_sender = UdpSocket::bind("127.0.0.1:0").unwrap();
     junk_sender.send_to(&[0; 100], side.udp.local).unwrap();
-    let state = &mut side.loop_state;
-    while state.received.is_empty() {
-        let _ = side
-            .udp
-            .receive(&mut state.receiver, 1, &mut state.received);
+    let udp = side.udp.clone();
+    while side.event_loop().inbound.batches().is_empty() {
+        let _ = side.event_loop().inbound.receive(&udp, 1);
     }
     let dropped = |side: &Host| {
         let endpoint = &side.shard.lock().endpoint;
         [DropReason::Truncated, DropReason::Malformed].map(|reason| endpoint.dropped(reason))
     };
     for (truncated, counts) in [(true, [1, 0]), (false, [1, 1])] {
-        let udp = side.udp.clone();
-        side.loop_state.received[0].truncated = truncated;
+        side.event_loop().inbound.batches()[0].truncated = truncated;
         assert_eq!(
             side.event_loop().deliver(&udp, Via::Socket, clock::now()),
             1
@@ -399,7 +396,10 @@ fn connections_sharing_a_socket_send_round_robin() {
         let data = vec![3; usize::try_from(LENGTH).unwrap()];
         assert_eq!(state.connection().write(&data), Ok(data.len()));
         SharedConnection::touch(&mut state);
-        rig.client.loop_state.touched.push_back(conn.shared.clone());
+        rig.client
+            .event_loop()
+            .pending
+            .flush_later(conn.shared.clone());
     }
     let quantum = u64::try_from(QUANTUM).unwrap();
     for round in 0..2 {
@@ -414,7 +414,7 @@ fn connections_sharing_a_socket_send_round_robin() {
     }
     #[cfg(all(feature = "tokio", target_os = "linux"))]
     assert!(
-        rig.client.loop_state.has_more(),
+        rig.client.event_loop().has_more(),
         "the driver task must run again"
     );
     // The remaining data must be sent by later iterations.
@@ -441,16 +441,16 @@ fn driver_polls_all_sockets_before_sleeping() {
         junk_sender.send_to(&[0; 1], side.udp.local).unwrap();
     }
     side.iterate();
-    assert!(side.loop_state.has_more(), "one datagram is left");
+    assert!(side.event_loop().has_more(), "one datagram is left");
     junk_sender.send_to(&[0; 1], other.local).unwrap();
     side.iterate();
-    let is_empty = side.loop_state.ready.is_empty();
+    let is_empty = side.event_loop().ready.is_empty();
     assert!(
-        is_empty && side.loop_state.has_more(),
+        is_empty && side.event_loop().has_more(),
         "the second socket was not polled yet"
     );
     side.iterate();
-    assert!(!side.loop_state.has_more());
+    assert!(!side.event_loop().has_more());
     let left = other.receive(&mut Receiver::new(), 1, &mut Vec::new());
     assert!(left.is_err(), "the second socket was read");
 }

@@ -21,10 +21,7 @@ impl EventLoop<'_> {
     /// Waits for a socket event, a deadline or a wakeup, unless work is pending. Returns the number
     /// of datagrams received while busy-polling.
     pub(super) fn wait(&mut self, options: &mut WaitOptions) -> io::Result<usize> {
-        let is_idle = self.state.ready.is_empty()
-            && self.state.with_errors.is_empty()
-            && self.state.overdue.is_empty()
-            && self.state.touched.is_empty();
+        let is_idle = self.is_idle();
         let polled = if is_idle && options.limit == Some(Time::ZERO) {
             self.shard.context.timers().awake();
             self.poll_events().map(|()| 0)
@@ -38,7 +35,7 @@ impl EventLoop<'_> {
         };
         match polled {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {
-                self.state.events.clear();
+                self.poller.clear();
                 Ok(0)
             }
             polled => polled,
@@ -52,7 +49,7 @@ impl EventLoop<'_> {
         let spin_until = options.spin_until.min(until.unwrap_or(Time::MAX));
         let mut now = clock::now();
         // The previous wait's events have been handled, and must not end this wait.
-        self.state.events.clear();
+        self.poller.clear();
         if now < spin_until {
             self.select_hot_socket(options.target);
         }
@@ -60,13 +57,13 @@ impl EventLoop<'_> {
             if now >= spin_until {
                 break;
             }
-            if attempt % SPINS_PER_YIELD == 1 && self.state.contention.is_over(now) {
+            if attempt % SPINS_PER_YIELD == 1 && self.waits.contention().is_over(now) {
                 yield_now();
             }
             let before = std::mem::replace(&mut now, clock::now());
-            self.state.contention.on_polls(before, now);
+            self.waits.contention().on_polls(before, now);
             let received = self.spin(now, attempt, options.target)?;
-            if received > 0 || !self.state.events.is_empty() {
+            if received > 0 || !self.poller.events().is_empty() {
                 return Ok(received);
             }
         }
@@ -78,7 +75,7 @@ impl EventLoop<'_> {
         }
         options.slept = true;
         let timeout = self.shard.context.timers().arm(now, options.limit);
-        self.state.poll.poll(&mut self.state.events, timeout)?;
+        self.poller.poll(timeout)?;
         Ok(0)
     }
 
@@ -89,15 +86,13 @@ impl EventLoop<'_> {
         };
         let state = self.shard.lock();
         if let Some(conn) = state.conn(handle) {
-            self.state.hot = Some(conn.udp().clone());
+            self.ready.set_hot(conn.udp());
         }
     }
 
     /// Polls once, either for events or on the last active socket. Returns the number of datagrams.
     fn spin(&mut self, now: Time, attempt: u32, target: WaitTarget) -> io::Result<usize> {
-        let hot = self.state.hot.clone();
-        if let Some(hot) = hot.filter(|_| attempt % SPINS_PER_EPOLL != 0) {
-            self.mark_ready(&hot);
+        if attempt % SPINS_PER_EPOLL != 0 && self.ready.add_hot() {
             return Ok(self.receive(now, target));
         }
         self.poll_events()?;
@@ -106,9 +101,7 @@ impl EventLoop<'_> {
 
     /// Collects pending events without blocking.
     fn poll_events(&mut self) -> io::Result<()> {
-        self.state
-            .poll
-            .poll(&mut self.state.events, Some(Duration::ZERO))
+        self.poller.poll(Some(Duration::ZERO))
     }
 
     /// Requests an event for the next deadline. Returns false if another iteration must follow now.

@@ -256,21 +256,24 @@ fn advance(shard: &Arc<Shard>) -> Advance {
 }
 
 fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance {
-    loop_state.served = 0;
+    let mut event_loop = EventLoop::new(shard, &mut loop_state);
+    let flushes = event_loop.flushes();
     for _ in 0..ITERATIONS_PER_POLL {
         // Neither sleep nor busy-poll here, because the reactor does the waiting.
         let mut options = WaitOptions {
             limit: Some(Time::ZERO),
             ..WaitOptions::default()
         };
-        if EventLoop::new(shard, &mut loop_state).iterate(&mut options) == Flow::Stop {
+        if event_loop.iterate(&mut options) == Flow::Stop {
             return stop(shard, loop_state);
         }
-        if !loop_state.has_more() || loop_state.served >= CONNECTIONS_PER_ITERATION {
+        if !event_loop.has_more()
+            || event_loop.flushes().wrapping_sub(flushes) >= CONNECTIONS_PER_ITERATION
+        {
             break;
         }
     }
-    let has_more = loop_state.has_more() || !EventLoop::new(shard, &mut loop_state).arm_timer();
+    let has_more = event_loop.has_more() || !event_loop.arm_timer();
     let was_missed = shard.driver_lock.release_from_task(loop_state);
     if has_more || was_missed {
         Advance::Busy

@@ -82,7 +82,7 @@ impl Connection {
             packets,
             has_advanced: self.buffers.sender.snd_una() > snd_una,
             is_peer_short: block.fields.dropped,
-            has_unacked_data: self.buffers.sender.snd_una() < self.buffers.sender.snd_nxt(),
+            has_unacked_data: self.buffers.sender.has_unacked(),
             has_flight: self.is_in_flight(),
         };
         self.reach.on_ack(now, via, acked);

@@ -96,8 +96,7 @@ impl Connection {
     /// Plans the FIN, which needs no space in the peer's window. It is sent after all stream data
     /// and all queued datagrams, because a receiver stops waiting for datagrams at the FIN.
     pub(super) fn fin_plan(&self) -> Option<Plan> {
-        let sent_all = self.buffers.sender.snd_nxt() == self.buffers.sender.end()
-            && !self.buffers.datagrams.is_waiting();
+        let sent_all = self.buffers.sender.has_sent_all() && !self.buffers.datagrams.is_waiting();
         (self.buffers.sender.half() == SendHalf::FinQueued && sent_all).then_some(Plan::Fin)
     }
 

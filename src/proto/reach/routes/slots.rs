@@ -87,7 +87,7 @@ impl Slot {
         }
     }
 
-    /// Returns whether a trial's PROBE is due.
+    /// Returns true once when the time has come to send a PROBE on the carrier that is being tested.
     pub(super) fn take_due_probe(&mut self, now: Time) -> bool {
         match &mut self.state {
             State::Trial { probe_at } => probe_at.take_if(|at| *at <= now).is_some(),

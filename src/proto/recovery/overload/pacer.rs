@@ -108,7 +108,8 @@ impl SharedPacer {
         }
     }
 
-    /// Starts afresh after an outage or an idle period, which no round may include.
+    /// Starts a new round of measurement after an outage or an idle period. A round that included
+    /// that time would underestimate the rate at which the peer serves packets.
     pub(crate) fn expire(&mut self, now: Time) {
         if now - self.heard_at > SILENCE + self.min_rtt.unwrap_or_default() * 4 {
             (self.queue, self.due, self.heard_at) = (None, 0, now);

@@ -10,10 +10,11 @@ use portable_atomic::AtomicU64;
 
 use crate::time::Time;
 
-/// So many connections probe a silent peer at a time. With several, neither random loss nor one
+/// This many connections probe a silent peer at a time. With several, neither random loss nor one
 /// blocked flow hides the peer's return.
 const SLOTS: usize = 4;
-/// So many overlapping handshakes get copies. In a series, each overlaps the end of the one before.
+/// This many concurrent handshakes may send copies of their packets. It is more than one, because a
+/// connect in a series begins before the previous handshake has ended.
 const HANDSHAKES: usize = 2;
 /// Half of the least time from a timeout to a trial.
 const OUTAGE_MIN: Duration = Duration::from_millis(500);
@@ -23,7 +24,8 @@ const OUTAGE_MIN: Duration = Duration::from_millis(500);
 pub(super) struct ProbeBudget {
     /// The send time of the newest packet that the peer has acknowledged.
     answered: AtomicU64,
-    /// When a connection last moved to another route, unless one has since recovered without that.
+    /// When a connection last ended an outage by moving to another route. A connection that recovers
+    /// on its old route clears it.
     moved_at: AtomicU64,
     slots: [AtomicU64; SLOTS],
     /// When the latest handshakes began.

@@ -150,7 +150,7 @@ impl World {
             replica.open_upstream();
         }
         let ack = replica.poll_ack().map(Upward::Ack);
-        let mut report = || (!self.is_minimal).then(|| replica.poll_recorded())?;
+        let mut report = || (!self.is_minimal).then(|| replica.poll_commit_report())?;
         link.acks
             .push_back(ack.or_else(|| report().map(Upward::Recorded))?);
         Some(())
@@ -172,7 +172,7 @@ impl World {
         }
         let result = match link.acks.pop_front()? {
             Upward::Ack(ack) => replica.handle_ack(ack),
-            Upward::Recorded(report) => replica.handle_recorded(report),
+            Upward::Recorded(report) => replica.handle_commit_report(report),
         };
         result.map_err(|_| self.links.remove(at)).ok()
     }

@@ -21,7 +21,8 @@ impl Rig {
 
     /// Retries the socket's queued packets, as if the retry timer had expired.
     fn retry(&mut self) {
-        self.client.loop_state.retries.push(self.client.udp.clone());
+        let udp = self.client.udp.clone();
+        self.client.event_loop().pending.add_retries([udp]);
         self.client.event_loop().send(clock::now());
     }
 }

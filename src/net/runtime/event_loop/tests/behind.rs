@@ -1,7 +1,7 @@
 //! Datagrams that arrive faster than the loop processes them.
 
 use super::*;
-use crate::runtime::shard::read_ahead::BYTES_MAX;
+use crate::runtime::shard::loop_state::read_ahead::BYTES_MAX;
 
 const CLIENTS: u16 = 512;
 
@@ -41,7 +41,7 @@ fn send_requests(server: &mut Host, pairs: &[[OwnedConnection; 2]]) {
 fn more_requests_than_the_socket_holds_arrive_without_a_retransmission() {
     let (mut server, _client, pairs) = crowd();
     send_requests(&mut server, &pairs);
-    while server.loop_state.has_unread() {
+    while server.event_loop().has_unread() {
         server.iterate();
     }
     for ([_, accepted], number) in pairs.iter().zip(1_u16..) {
@@ -51,7 +51,7 @@ fn more_requests_than_the_socket_holds_arrive_without_a_retransmission() {
             .with(|state, _| state.connection().read(&mut request));
         assert_eq!((read, request), (Ok(2), number.to_be_bytes()));
     }
-    assert!(server.loop_state.read_ahead.is_none());
+    assert!(server.event_loop().ready.read_ahead().is_none());
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn flood_is_read_ahead_only_up_to_the_limit() {
         server.iterate();
     }
     assert!(server.udp.drops() > drops);
-    let queue = server.loop_state.read_ahead.as_mut().unwrap();
+    let queue = server.event_loop().ready.read_ahead().unwrap();
     let held = std::iter::from_fn(|| queue.pop()).count();
     assert!((BYTES_MAX / 256..BYTES_MAX / 128).contains(&held), "{held}");
 }
@@ -84,7 +84,7 @@ fn no_timer_fires_while_its_ack_waits_in_the_queue() {
         Ok(1)
     );
     while ours.0.info().bytes_received == 0 {
-        client.event_loop().mark_ready(&ours.0.udp().clone());
+        client.event_loop().ready.add(&ours.0.udp().clone());
         client
             .event_loop()
             .receive(clock::now(), WaitTarget::Nothing);

@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::inbound::datagram_count;
 use crate::runtime::connection::Udp;
 use crate::runtime::sys::socket::RecvBatch;
 
@@ -22,11 +23,11 @@ type Entry = (RecvBatch, Vec<u8>);
 /// The queue of one socket.
 #[derive(Debug)]
 pub(crate) struct ReadAhead {
-    pub(crate) udp: Arc<Udp>,
+    udp: Arc<Udp>,
     batches: VecDeque<Entry>,
     bytes: usize,
     /// The queued datagrams, in the unit of the socket's count.
-    pub(crate) datagrams: usize,
+    datagrams: usize,
 }
 
 impl ReadAhead {
@@ -39,6 +40,14 @@ impl ReadAhead {
         }
     }
 
+    pub(crate) fn udp(&self) -> &Arc<Udp> {
+        &self.udp
+    }
+
+    pub(super) fn datagrams(&self) -> usize {
+        self.datagrams
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.bytes >= BYTES_MAX
     }
@@ -49,12 +58,14 @@ impl ReadAhead {
 
     pub(crate) fn push(&mut self, batch: RecvBatch, bytes: &[u8]) {
         self.bytes += size_of::<Entry>() + bytes.len();
+        self.datagrams += datagram_count(&batch);
         self.batches.push_back((batch, bytes.to_vec()));
     }
 
     pub(crate) fn pop(&mut self) -> Option<Entry> {
         let (batch, bytes) = self.batches.pop_front()?;
         self.bytes -= size_of::<Entry>() + bytes.len();
+        self.datagrams -= datagram_count(&batch);
         Some((batch, bytes))
     }
 }

@@ -1,0 +1,73 @@
+//! [`Waits`]: how the last waits of application threads went, which predicts the next.
+
+use std::time::Duration;
+
+use aqueduct_proto::config::BusyPoll;
+use aqueduct_proto::time::Time;
+
+use crate::runtime::busy_poll::Spin;
+use crate::runtime::busy_poll::contention::Contention;
+use crate::runtime::driver_lock::TICK;
+
+/// After this many consecutive brief waits, the thread is expected to block again at once.
+const HOT_STREAK: u8 = 8;
+
+#[derive(Debug)]
+pub(crate) struct Waits {
+    spin: Spin,
+    contention: Contention,
+    /// How many consecutive waits were brief. A wait is brief if it ends soon after the previous one.
+    /// In a bulk transfer, only its own duration counts.
+    brief: u8,
+    ended_at: Time,
+}
+
+/// A wait in which a thread has driven the event loop.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wait {
+    began: Time,
+    /// How long the wait may busy-poll before it sleeps.
+    budget: Duration,
+}
+
+impl Wait {
+    pub(crate) fn spin_until(self) -> Time {
+        self.began + self.budget
+    }
+}
+
+impl Waits {
+    pub(super) fn new() -> Self {
+        Waits {
+            spin: Spin::new(),
+            contention: Contention::default(),
+            brief: 0,
+            ended_at: Time::ZERO,
+        }
+    }
+
+    pub(crate) fn begin(&self, mode: BusyPoll, began: Time) -> Wait {
+        let budget = self.spin.budget(self.contention.restrict(mode, began));
+        Wait { began, budget }
+    }
+
+    /// Records the end of a wait, and returns whether the thread is expected to block again at once.
+    pub(crate) fn end(&mut self, wait: Wait, now: Time, slept: bool, is_streaming: bool) -> bool {
+        let (period, waited) = (
+            now - std::mem::replace(&mut self.ended_at, now),
+            now - wait.began,
+        );
+        self.spin.on_wait(wait.budget, waited, slept);
+        let is_brief = period < TICK / 2 || (is_streaming && waited < TICK);
+        self.brief = if is_brief {
+            self.brief.saturating_add(1)
+        } else {
+            0
+        };
+        self.brief >= HOT_STREAK
+    }
+
+    pub(crate) fn contention(&mut self) -> &mut Contention {
+        &mut self.contention
+    }
+}
