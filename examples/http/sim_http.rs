@@ -18,7 +18,7 @@ use hyper::Request;
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, sleep};
 
-const PAGE: [u8; 100_000] = [7; 100_000];
+static PAGE: [u8; 100_000] = [7; 100_000];
 
 async fn serve() -> std::io::Result<()> {
     let router = Router::new().route("/", get(async || PAGE.to_vec()));

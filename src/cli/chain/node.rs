@@ -197,9 +197,7 @@ async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
         checks = CHECKS_BEFORE_WARNING.min(checks + 1);
         let loss = node.loss_to_recover();
         let is_lost = kind == Problem::Wait(Wait::DataLost);
-        if checks == CHECKS_BEFORE_WARNING
-            && std::mem::replace(&mut warned, Some((kind, loss))) != warned
-        {
+        if checks == CHECKS_BEFORE_WARNING && warned.replace((kind, loss)) != warned {
             out.warn(&match loss {
                 Some(loss) => format!(
                     "{problem}. If no member can return with its current directory, {}",

@@ -9,11 +9,13 @@ use super::*;
 /// What a command does: the names of its effects, with their amounts.
 type Meaning = Vec<(&'static str, i128)>;
 
+/// Decodes a command from the start of the bytes, and returns its encoding.
+type Read = fn(&[u8]) -> Option<(Vec<u8>, Meaning)>;
+
 struct Version {
     name: &'static str,
     schema: Schema,
-    /// Decodes a command from the start of the bytes, and returns its encoding.
-    read: fn(&[u8]) -> Option<(Vec<u8>, Meaning)>,
+    read: Read,
 }
 
 /// Declares a module for each version, and the function that lists them.

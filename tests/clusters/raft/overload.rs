@@ -81,7 +81,8 @@ fn writes_that_find_no_room_are_refused_and_never_applied() {
         }
         let (open, _) = close(0).await;
         let mut writes = JoinSet::new();
-        for node in nodes.iter().cycle().take(24).cloned() {
+        for node in nodes.iter().cycle().take(24) {
+            let node = node.clone();
             writes.spawn(async move { node.submit(&vec![0; 1_000_000].into()).await });
         }
         // Eight are in the leader's window. Some of the follower's may wait at the leader.

@@ -176,6 +176,7 @@ impl ReadySockets {
     }
 
     #[cfg(test)]
+    #[cfg(all(target_os = "linux", not(feature = "_portable")))]
     pub(crate) fn read_ahead(&mut self) -> Option<&mut ReadAhead> {
         self.read_ahead.as_mut()
     }
