@@ -18,6 +18,7 @@ pub(crate) const TOOLS: &[(&str, &str)] = &[
     ("mosh", "mosh"),
     ("nft", "nftables"),
     ("perf", "linux-perf"),
+    ("pg_createcluster", "postgresql"),
     ("python3", "python3"),
     ("redis-server", "redis-server"),
     ("rsync", "rsync"),

@@ -28,6 +28,7 @@ pub(crate) const ALL: &[Table] = &[
     fleet::TABLE,
     instructions::TABLE,
     command::COMMAND,
+    command::POSTGRES,
     command::SSH,
     replication::ETCD,
     replication::CHAIN,

@@ -55,6 +55,42 @@ fn command(results: &Results) -> Outcome<Vec<Part>> {
     Ok(vec![Part::table(&["", "aqueduct", "Others"], &rows)])
 }
 
+pub(super) const POSTGRES: Table = Table {
+    name: "postgres",
+    help: "Synchronous commits of PostgreSQL through the tunnel",
+    programs: &[
+        "aqueduct",
+        "linkem",
+        "ip",
+        "jq",
+        "pg_createcluster",
+        "ssh-keygen",
+    ],
+    measure: |run| run.script("postgres", &[]),
+    render: postgres,
+};
+
+fn postgres(results: &Results) -> Outcome<Vec<Part>> {
+    let figure = |transport| results.figure("PostgreSQL", transport, "commits/s");
+    let figures = [figure("tunnel")?, figure("bbr")?, figure("cubic")?];
+    let cells = Higher.rank(&figures, Figure::to_string);
+    let [tunnel, bbr, cubic] = figures.map(|it| it.short());
+    let label = "PostgreSQL's synchronous commits/s, tunnel, 200 ms, 1.5% loss";
+    let headline = [
+        tunnel,
+        format!("{bbr} / {cubic}"),
+        String::new(),
+        String::new(),
+    ];
+    Ok(vec![
+        Part::table(
+            &["", "Tunnel", "BBR", "CUBIC"],
+            &[row("Commits per second", cells)],
+        ),
+        Part::Headline(row(label, headline)),
+    ])
+}
+
 pub(super) const SSH: Table = Table {
     name: "ssh",
     help: "Logins and keystrokes, compared with ssh and mosh",
