@@ -90,7 +90,8 @@ fn jitter_does_not_hide_that_data_is_lost_at_an_empty_queue() {
 fn goodput_and_recovery(seed: u64, loss: f64) -> (f64, usize) {
     let mut testbed = Testbed::new(seed, queue(10, 150_000));
     let flow = testbed.start(FlowPlan::new(Congestion::Auto, ms(80)));
-    testbed.run_for(secs(5));
+    testbed.change_links(flow, |link| link.jitter(ms(3)));
+    testbed.run_for(secs(5) + ms(seed % 16 * 130));
     let mut run = |loss, time| {
         testbed.change_forward_link(flow, |it| it.loss(Loss::random(loss)).lose_after_queue());
         let mark = testbed.mark();
@@ -106,10 +107,12 @@ fn goodput_and_recovery(seed: u64, loss: f64) -> (f64, usize) {
 #[test]
 fn link_that_starts_to_lose_40_percent_stays_full() {
     let runs = Vec::from_iter(seeds(1, tier(5, 24)).map(|seed| goodput_and_recovery(seed, 0.4)));
-    // A flow that slows down before it has measured the loss finds no queue again.
-    let full = runs.iter().filter(|it| it.0 > 5.0 && it.1 < 6).count();
+    let full = runs.iter().filter(|it| it.0 > 5.0 && it.1 < 8).count();
     assert!(runs.iter().all(|it| it.0 > 0.04), "from seed 1: {runs:?}");
-    expect_speed(5 * full >= 3 * runs.len(), format!("from seed 1: {runs:?}"));
+    expect_speed(
+        10 * full >= 9 * runs.len(),
+        format!("from seed 1: {runs:?}"),
+    );
 }
 
 /// So much loss counts as a policer's.
