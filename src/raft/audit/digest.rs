@@ -10,6 +10,7 @@
 use std::any::type_name;
 use std::cell::Cell;
 use std::fmt::Error;
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize, ser};
 
@@ -105,10 +106,12 @@ fn integer(value: i128) -> Hash {
 
 /// Hashes bytes as a sequence of `u8`.
 fn bytes(bytes: &[u8], budget: usize) -> u64 {
-    let counted = bytes.iter().filter(|_| bytes.len() <= budget);
-    let sum = counted.fold(0_u64, |sum, it| {
-        sum.wrapping_add(mix(0, integer((*it).into()).whole))
-    });
+    /// What each byte adds as an element.
+    static TERMS: LazyLock<[u64; 256]> =
+        LazyLock::new(|| std::array::from_fn(|byte| mix(0, integer(byte as i128).whole)));
+    let (counted, terms) = (if bytes.len() <= budget { bytes } else { &[] }, &*TERMS);
+    let terms = counted.iter().map(|it| terms[usize::from(*it)]);
+    let sum = terms.fold(0, u64::wrapping_add);
     mix(bytes.len() as u64, sum)
 }
 
