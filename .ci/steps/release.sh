@@ -30,7 +30,7 @@ script() {
 # build_programs CARGO DIRECTORY
 build_programs() {
     local library
-    library=$("$1" build --bin aqueduct --example={echo,file_transfer,kv} \
+    library=$("$1" build --bin aqueduct --example={counter,echo,file_transfer,kv} \
         --message-format json-render-diagnostics | grep -o '[^"]*/libaqueduct-[0-9a-f]*\.rlib')
     rustc --edition 2024 tests/checks/compat/rpc.rs --extern "aqueduct=$library" -L target/debug/deps \
         -o "$2/examples/rpc"
@@ -77,6 +77,7 @@ step_upgrade() {
     timeout 600 tests/shell/kv_upgrade.sh {"$old","$new"}/examples/kv | sed 's/^/= /'
     timeout 600 tests/shell/kv_upgrade.sh {"$old","$new"}/examples/kv "$old/aqueduct" |
         sed 's/^/= secure: /'
+    timeout 600 tests/shell/counter_upgrade.sh {"$old","$new"}/examples/counter | sed 's/^/= RaftNode: /'
     timeout 1800 tests/shell/chain_upgrade.sh {"$old","$new"}/aqueduct | sed 's/^/= /'
 }
 
