@@ -14,7 +14,7 @@ use std::time::Duration;
 use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
 use aqueduct_raft::internal::{
-    BasicTypes, DiskFailure, LocalStore, SnapshotDir, TempFile, Transfer, check_applied,
+    Applied, BasicTypes, DiskFailure, LocalStore, SnapshotDir, TempFile, Transfer, check_applied,
 };
 use bytes::Bytes;
 use openraft::storage::{RaftStateMachine, Snapshot};
@@ -22,7 +22,6 @@ use openraft::{
     AnyError, BasicNode, Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder,
     SnapshotMeta, StorageError, StorageIOError, StoredMembership,
 };
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use self::dirty::Dirty;
@@ -93,17 +92,10 @@ struct Shared {
 /// items.
 struct Current {
     state: StateMachine,
-    engine: Engine,
+    engine: Applied,
     leases: LeaseClock,
     events: EventLog,
     dirty: Dirty,
-}
-
-/// The openraft metadata that is stored with the state and in snapshots.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Engine {
-    last: Option<LogId<u64>>,
-    membership: StoredMembership<u64, BasicNode>,
 }
 
 type Outcome<T> = Result<T, StorageError<u64>>;
@@ -242,7 +234,7 @@ impl Shared {
             answers.push(current.apply(entry, &mut changes));
             current.record_changes(now, &changes[begin..]);
         }
-        let engine = current.engine.write().map_err(apply_failed)?;
+        let engine = write_engine(&current.engine).map_err(apply_failed)?;
         current.state.set_engine(engine);
         let applied = current.state.applied();
         let is_earlier = match (due, current.leases.poll_timeout()) {
@@ -270,7 +262,7 @@ impl Shared {
     /// Replaces the state with that of a received snapshot. The snapshot's file must already be
     /// stored as the current snapshot.
     fn install(&self, state: StateMachine) -> Result<(), StoreError> {
-        let engine = Engine::read(state.engine())?;
+        let engine = read_engine(state.engine())?;
         let disk = self.disk();
         disk.replace(&state)?;
         let applied = state.applied();
@@ -292,7 +284,7 @@ impl Shared {
             return Ok(None);
         };
         let head = read_snapshot_head(&mut file, &self.limits).map_err(StoreError::from);
-        let engine = head.and_then(|(_, engine)| Engine::read(&engine));
+        let engine = head.and_then(|(_, engine)| read_engine(&engine));
         let snapshot = match engine {
             Ok(engine) if !self.files.is_corrupt() => self.snapshot(engine, file)?,
             _ => self.build()?,
@@ -301,17 +293,17 @@ impl Shared {
     }
 
     /// Wraps a snapshot file and its metadata for openraft.
-    fn snapshot(&self, engine: Engine, file: File) -> Result<Snapshot<KvTypes>, StoreError> {
+    fn snapshot(&self, engine: Applied, file: File) -> Result<Snapshot<KvTypes>, StoreError> {
         let file = Transfer::to_send(file, Arc::clone(&self.files))?;
         Ok(Snapshot {
-            meta: engine.meta(),
+            meta: engine.into_meta(),
             snapshot: Box::new(file),
         })
     }
 }
 
 impl Current {
-    fn new(state: StateMachine, engine: Engine) -> Self {
+    fn new(state: StateMachine, engine: Applied) -> Self {
         let events = EventLog::since(state.applied().index);
         Current {
             state,
@@ -348,41 +340,27 @@ impl Current {
                 return answers.collect();
             }
             EntryPayload::Blank => {}
-            EntryPayload::Membership(membership) => {
-                self.engine.membership = StoredMembership::new(Some(id), membership);
-            }
+            EntryPayload::Membership(membership) => self.engine.set_members(membership),
         }
         self.state.skip(at);
         Vec::new()
     }
 }
 
-impl Engine {
-    fn read(bytes: &[u8]) -> Result<Self, StoreError> {
-        if bytes.is_empty() {
-            return Ok(Engine::default());
-        }
-        check_applied(bytes)?;
-        postcard::from_bytes(bytes).map_err(|error| StoreError::Damaged {
-            what: format!("position and membership: {error}"),
-        })
+/// Decodes openraft's part of a state, which a new state lacks.
+fn read_engine(bytes: &[u8]) -> Result<Applied, StoreError> {
+    if bytes.is_empty() {
+        return Ok(Applied::default());
     }
+    check_applied(bytes)?;
+    postcard::from_bytes(bytes).map_err(|error| StoreError::Damaged {
+        what: format!("position and membership: {error}"),
+    })
+}
 
-    fn write(&self) -> Result<Bytes, StoreError> {
-        let bytes = postcard::to_stdvec(self).map_err(io::Error::other)?;
-        Ok(bytes.into())
-    }
-
-    /// Returns openraft's metadata for a snapshot at this position.
-    fn meta(self) -> SnapshotMeta<u64, BasicNode> {
-        let index = self.last.map(|last| last.index);
-        let term = self.last.map(|last| last.leader_id.term);
-        SnapshotMeta {
-            last_log_id: self.last,
-            last_membership: self.membership,
-            snapshot_id: format!("{}-{}", term.unwrap_or(0), index.unwrap_or(0)),
-        }
-    }
+fn write_engine(engine: &Applied) -> Result<Bytes, StoreError> {
+    let bytes = postcard::to_stdvec(engine).map_err(io::Error::other)?;
+    Ok(bytes.into())
 }
 
 fn apply_failed(error: StoreError) -> StorageError<u64> {
@@ -417,7 +395,7 @@ impl RaftStateMachine<KvTypes> for KvStore {
         &mut self,
     ) -> Outcome<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
         let current = self.shared.current();
-        Ok((current.engine.last, current.engine.membership.clone()))
+        Ok((current.engine.last, current.engine.members.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Outcome<Vec<Vec<Answer>>>

@@ -7,10 +7,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use aqueduct_raft::internal::{Term, Unserved};
+use aqueduct_raft::internal::{Proposal, Unserved};
 use openraft::Raft;
-use openraft::error::{Fatal, RaftError};
-use openraft::raft::ClientWriteResult;
+use openraft::raft::ClientWriteResponse;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -41,16 +40,16 @@ const BATCH_BYTES: usize = 1 << 20;
 /// A handle to the proposal queue. Its task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(super) struct Proposer {
-    queue: mpsc::Sender<Proposal>,
+    queue: mpsc::Sender<Queued>,
 }
 
 #[derive(Debug)]
-struct Proposal {
+struct Queued {
     request: Request,
     done: oneshot::Sender<WriteOutcome>,
 }
 
-impl Proposal {
+impl Queued {
     /// Whether the command should still enter the log. One without a session, such as an expiry,
     /// matters even if its caller has stopped waiting.
     fn is_wanted(&self) -> bool {
@@ -79,17 +78,17 @@ impl Proposer {
     pub(super) async fn submit(&self, request: Request) -> oneshot::Receiver<WriteOutcome> {
         let (done, answer) = oneshot::channel();
         // If the queue is closed, `done` is dropped and the receiver gets an error.
-        let _ = self.queue.send(Proposal { request, done }).await;
+        let _ = self.queue.send(Queued { request, done }).await;
         answer
     }
 }
 
-async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Proposal>) {
+async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Queued>) {
     // The size of each batch in flight, and the task that responds to its callers.
     let mut window = VecDeque::<(usize, JoinHandle<()>)>::new();
     while let Some(first) = waiting.recv().await {
         let entries = next_batch(first, &mut waiting);
-        let size = |it: &Proposal| it.request.cmd.bytes().max(COMMAND_BYTES_MIN);
+        let size = |it: &Queued| it.request.cmd.bytes().max(COMMAND_BYTES_MIN);
         let bytes = entries.iter().flatten().map(size).sum();
         let mut responding = propose(&raft, entries).await;
         if timeout(BATCH_WAIT, &mut responding).await.is_err() {
@@ -105,54 +104,49 @@ async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Proposal>) {
 }
 
 /// Hands the entries to Raft, and returns the task that responds to their callers.
-async fn propose(raft: &Raft<KvTypes>, entries: Vec<Vec<Proposal>>) -> JoinHandle<()> {
-    let mut term = Term::current(raft);
+async fn propose(raft: &Raft<KvTypes>, entries: Vec<Vec<Queued>>) -> JoinHandle<()> {
     let mut proposed = Vec::with_capacity(entries.len());
     for entry in entries {
         let (requests, done) = entry.into_iter().map(|it| (it.request, it.done)).unzip();
-        proposed.push((raft.client_write_ff(requests).await, done));
+        match Proposal::make(raft, requests).await {
+            Ok(proposal) => proposed.push((proposal, done)),
+            Err(fatal) => respond(done, Err(Unserved::Failed(fatal.to_string()))),
+        }
     }
     tokio::spawn(async move {
-        for (written, done) in proposed {
-            let written = async { written?.await.map_err(|_| Fatal::Stopped) };
-            match term.wait(written).await {
-                Ok(written) => respond(done, written),
-                Err(unknown) => respond_to_all(done, unknown),
-            }
+        for (proposal, done) in proposed {
+            respond(done, proposal.applied().await);
         }
     })
 }
 
+/// Responds to the callers of one entry, who may have stopped waiting.
 fn respond(
     waiting: Vec<oneshot::Sender<WriteOutcome>>,
-    written: Result<ClientWriteResult<KvTypes>, Fatal<u64>>,
+    applied: Result<ClientWriteResponse<KvTypes>, Unserved>,
 ) {
-    match written {
-        Ok(Ok(written)) => {
+    match applied {
+        Ok(written) => {
             let index = written.log_id.index;
             for (done, answer) in waiting.into_iter().zip(written.data) {
-                // The caller may have stopped waiting.
                 let _ = done.send(Outcome::Done(Written { index, answer }));
             }
         }
-        Ok(Err(error)) => respond_to_all(waiting, Unserved::of_write(RaftError::APIError(error))),
-        Err(fatal) => respond_to_all(waiting, Unserved::of_write(RaftError::Fatal(fatal))),
-    }
-}
-
-fn respond_to_all(waiting: Vec<oneshot::Sender<WriteOutcome>>, why: Unserved) {
-    for done in waiting {
-        let _ = done.send(why.clone().into());
+        Err(why) => {
+            for done in waiting {
+                let _ = done.send(why.clone().into());
+            }
+        }
     }
 }
 
 /// Divides `first` and the queued commands into entries.
-fn next_batch(first: Proposal, waiting: &mut mpsc::Receiver<Proposal>) -> Vec<Vec<Proposal>> {
+fn next_batch(first: Queued, waiting: &mut mpsc::Receiver<Queued>) -> Vec<Vec<Queued>> {
     let (mut entries, mut entry) = (Vec::new(), Vec::new());
     let (mut conflicts, mut entry_bytes, mut bytes) = (ConflictSet::default(), 0, 0);
     let queued = std::iter::from_fn(|| waiting.try_recv().ok());
     let taken = std::iter::once(first).chain(queued).take(COMMANDS_MAX);
-    for proposal in taken.filter(Proposal::is_wanted) {
+    for proposal in taken.filter(Queued::is_wanted) {
         let (cmd, size) = (&proposal.request.cmd, proposal.request.cmd.bytes());
         let fits = conflicts.add(cmd) && entry_bytes + size <= ENTRY_BYTES_MAX;
         if !fits && !entry.is_empty() {
@@ -179,7 +173,7 @@ mod tests {
 
     #[test]
     fn abandoned_writes_are_not_proposed_but_expiries_are() {
-        let abandoned = |request| Proposal {
+        let abandoned = |request| Queued {
             request,
             done: oneshot::channel().0,
         };
@@ -197,7 +191,7 @@ mod tests {
         for proposal in [
             abandoned(write(3)),
             abandoned(expiry.clone()),
-            Proposal { request, done },
+            Queued { request, done },
         ] {
             queue.try_send(proposal).unwrap();
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_raft::RaftService;
-use aqueduct_raft::internal::Unserved;
+use aqueduct_raft::internal::{LargeRequests, Unserved};
 use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, Service};
 use aqueduct_rpc::msg::{Codec, Postcard, Status, code};
 use bytes::Bytes;
@@ -42,8 +42,7 @@ const RAFT_HANDLERS: usize = 512;
 const CLIENTS_MAX: usize = 3_072;
 /// The number of handlers for watches, which must not keep out the writes that they wait for.
 const WATCHES_MAX: usize = 3_072;
-/// The number of client requests over 64 KiB that are processed at once. Others wait, with little
-/// more than 64 KiB buffered each.
+/// The number of client requests over 64 KiB that are processed at once.
 const LARGE_REQUESTS_MAX: usize = 64;
 /// The number of handlers for read-index requests, which followers send on behalf of their clients.
 /// Renewals may use them too, so that leases outlast an overload.
@@ -57,7 +56,7 @@ pub(super) struct KvService {
     backups: Arc<Semaphore>,
     clients: Semaphore,
     watches: Semaphore,
-    large_requests: Semaphore,
+    large_requests: LargeRequests,
     readers: Semaphore,
 }
 
@@ -86,11 +85,7 @@ impl Service for KvService {
         }
         let timeout = timeout_of(cx.time_left(), !body.is_buffered());
         let answered = async {
-            // The semaphore is never closed.
-            let _permit = match body.is_buffered() {
-                true => None,
-                false => self.large_requests.acquire().await.ok(),
-            };
+            let _permit = self.large_requests.admit(&body).await;
             let body = body.read_whole(REQUEST_BYTES_MAX).await;
             let body = body.map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))?;
             match may_forward.then(|| self.node.local.check_leading()) {
@@ -116,7 +111,7 @@ impl KvService {
             backups: Arc::new(Semaphore::new(1)),
             clients: Semaphore::new(CLIENTS_MAX),
             watches: Semaphore::new(WATCHES_MAX),
-            large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
+            large_requests: LargeRequests::new(LARGE_REQUESTS_MAX),
             readers: Semaphore::new(READERS_MAX),
         }
     }

@@ -5,6 +5,7 @@ use openraft::RaftTypeConfig;
 use crate::RedbLog;
 #[cfg(fuzzing)]
 pub use crate::admission::check_admission;
+pub use crate::applied::Applied;
 pub use crate::audit::{Audit, Checksum, Digest, Mismatch, Unsaved};
 pub use crate::backup::{
     BACKUP_VERSION, Draft, HeaderError, Magic, backup_header, read_backup_header,
@@ -13,10 +14,11 @@ pub use crate::durable::{
     DiskFailure, OpenDatabase, begin_database, create_directory, is_damage, retry_while_busy,
     sync_name,
 };
+pub use crate::large_requests::LargeRequests;
 pub use crate::leader_mode::check_applied;
 pub use crate::local::{
     BasicTypes, Closing, Failure, Leadership, LocalConfig, LocalNode, LocalStore, MemberState,
-    Members, Problem, SnapshotInterval, StartError, Term, Unserved,
+    Members, Problem, Proposal, SnapshotInterval, StartError, Term, Unserved,
 };
 pub use crate::net::{Contact, Errand, Link};
 pub use crate::node::{apply_proposals, recode_backup, recode_snapshot, start_on};

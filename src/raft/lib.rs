@@ -83,6 +83,7 @@
 )]
 
 mod admission;
+mod applied;
 mod audit;
 mod backup;
 mod durable;
@@ -95,6 +96,7 @@ mod identity;
 #[doc(hidden)]
 pub mod internal;
 mod keys;
+mod large_requests;
 mod latency;
 mod leader_mode;
 mod ledger;

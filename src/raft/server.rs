@@ -22,7 +22,6 @@ use openraft::raft::{
 use openraft::{LogId, Raft, RaftLogId, RaftTypeConfig, Vote};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 pub(crate) use self::follower::Follower;
@@ -30,6 +29,7 @@ use self::group::{Group, Protection};
 use super::admission::IdentityRecord;
 use super::elections::handle_pre_vote;
 use super::history::EncodedId;
+use super::large_requests::LargeRequests;
 use super::latency::{Latency, Source};
 use super::settings::Settings;
 use super::wire::has_inconsistent_entries;
@@ -38,8 +38,7 @@ use super::wire::{
     REMOVAL, RESERVE, SCHEMA, SNAPSHOT, VOTE, encode_response, wire_version,
 };
 
-/// The limit on concurrent requests larger than 64 KiB. Further large requests wait, and each
-/// buffers little more than 64 KiB while it waits.
+/// The limit on concurrent requests larger than 64 KiB.
 const LARGE_REQUESTS_MAX: usize = 16;
 
 /// The RPC service that passes requests to one or more local Raft groups. Clones share the groups.
@@ -74,8 +73,7 @@ pub struct RaftService<C: RaftTypeConfig> {
     settings: Settings,
     latency: Arc<Latency>,
     groups: Arc<RwLock<BTreeMap<u64, Arc<Group<C>>>>>,
-    /// Limits the number of concurrent requests larger than 64 KiB.
-    large_requests: Arc<Semaphore>,
+    large_requests: Arc<LargeRequests>,
 }
 
 impl<C: RaftTypeConfig> RaftService<C> {
@@ -91,7 +89,7 @@ impl<C: RaftTypeConfig> RaftService<C> {
             settings,
             latency,
             groups: Arc::new(RwLock::new(groups)),
-            large_requests: Arc::new(Semaphore::new(LARGE_REQUESTS_MAX)),
+            large_requests: Arc::new(LargeRequests::new(LARGE_REQUESTS_MAX)),
         }
     }
 
@@ -360,12 +358,9 @@ where
 {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
         self.check_key(&cx)?;
-        // Hold the permit until the response, because the body stays in memory that long. The
-        // semaphore is never closed.
         let _permit = match cx.method {
             SNAPSHOT => None,
-            _ if body.is_buffered() => None,
-            _ => self.large_requests.acquire().await.ok(),
+            _ => self.large_requests.admit(&body).await,
         };
         let (peer, method) = (&cx.peer, cx.method);
         let unknown = || {

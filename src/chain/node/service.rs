@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use aqueduct_net::tokio::Listener;
+use aqueduct_raft::internal::LargeRequests;
 use aqueduct_rpc::internal::reserve_for_nodes;
 use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
 use aqueduct_rpc::msg::{Codec, CodecError, Hello, Postcard, ServerConfig, Status, code};
@@ -27,7 +28,7 @@ use crate::wire::{
 };
 
 const HANDLERS_MAX: usize = 4_096;
-/// Requests above 64 KiB that are held in memory at once. Others wait under flow control.
+/// Requests above 64 KiB that are held in memory at once.
 const LARGE_REQUESTS_MAX: usize = 32;
 /// Acknowledgements are cumulative, so few need to be queued.
 const ACK_BUFFER_BYTES: usize = 256;
@@ -39,7 +40,7 @@ struct ReplicaService<S: StateMachine> {
     shared: Arc<Shared<S>>,
     links: mpsc::Sender<IncomingLink>,
     interface: Interface,
-    large_requests: Semaphore,
+    large_requests: LargeRequests,
     probes: Semaphore,
 }
 
@@ -59,7 +60,7 @@ pub(super) async fn serve<S: StateMachine>(
         connections: shared.config.connections,
         ..ServerConfig::default()
     };
-    let large_requests = Semaphore::new(LARGE_REQUESTS_MAX);
+    let large_requests = LargeRequests::new(LARGE_REQUESTS_MAX);
     let service = ReplicaService {
         shared,
         links,
@@ -110,12 +111,9 @@ impl<S: StateMachine> ReplicaService<S> {
     async fn dispatch(&self, cx: &CallCx, body: BodyReader) -> Result<Reply, Status> {
         self.check_key(cx)?;
         self.check_chain(cx)?;
-        let method = cx.method;
-        let _permit = match body.is_buffered() || method == LINK {
-            true => None,
-            false => self.large_requests.acquire().await.ok(),
-        };
-        match method {
+        // The permit also bounds the memory of links whose first frame has not arrived yet.
+        let _permit = self.large_requests.admit(&body).await;
+        match cx.method {
             WRITE => respond(&match request(body).await? {
                 Ok(write) => self.write(write).await?,
                 Err(rejection) => Err(rejection),
@@ -131,8 +129,6 @@ impl<S: StateMachine> ReplicaService<S> {
                 Err(rejection) => Err(rejection),
             }),
             LINK => {
-                // The permit also bounds the memory of links whose first frame has not arrived yet.
-                let _permit = self.large_requests.acquire().await;
                 let link = timeout(self.shared.config.lease, self.link(cx, body)).await;
                 link.unwrap_or_else(|_| Err(refused("the replica is in an earlier epoch")))
             }

@@ -9,7 +9,7 @@ use aqueduct_raft::internal::{SnapshotDir, create_directory, is_intact};
 use redb::StorageBackend;
 use tokio::sync::{Notify, watch};
 
-use super::{Current, Engine, KvStore, Shared};
+use super::{Current, KvStore, Shared, read_engine};
 use crate::disk::{Disk, StoreError};
 use crate::events::EventLog;
 use crate::limits::Limits;
@@ -64,11 +64,11 @@ impl KvStore {
         let files = Arc::new(SnapshotDir::open(directory, disk.failure.clone())?);
         if let Some(newer) = newer_snapshot(&files, &state)? {
             // Keep the state file as it is if this build cannot use the snapshot.
-            Engine::read(newer.engine())?;
+            read_engine(newer.engine())?;
             disk.replace(&newer)?;
             state = newer;
         }
-        let engine = Engine::read(state.engine())?;
+        let engine = read_engine(state.engine())?;
         let (applied, _) = watch::channel(state.applied().index);
         let rev = state.applied().index;
         let mut current = Current::new(state, engine);

@@ -6,7 +6,7 @@ use std::sync::{MutexGuard, PoisonError};
 use aqueduct_raft::internal::TempFile;
 use openraft::storage::Snapshot;
 
-use super::{Engine, KvStore, KvTypes, Shared, run_blocking};
+use super::{KvStore, KvTypes, Shared, read_engine, run_blocking};
 use crate::disk::{Disk, StoreError, guarded};
 
 /// The number of unsaved bytes at which changes are written to the state file as one batch.
@@ -56,7 +56,7 @@ impl Shared {
             disk.copy()?
         };
         let unfinished = self.files.begin()?;
-        let (index, engine) = (copy.applied().index, Engine::read(copy.engine())?);
+        let (index, engine) = (copy.applied().index, read_engine(copy.engine())?);
         let bytes = copy.write(&self.limits, &mut BufWriter::new(&unfinished.file))?;
         self.files.publish(&unfinished, index)?;
         self.disk().compact_if_sparse(bytes)?;

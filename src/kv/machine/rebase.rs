@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use aqueduct_raft::internal::Applied;
 use openraft::{BasicNode, Entry, StoredMembership};
 
-use super::{Current, Engine, KvStore, KvTypes};
+use super::{Current, KvStore, KvTypes, read_engine, write_engine};
 use crate::disk::StoreError;
 use crate::session::Sessions;
 use crate::state::{Position, StateMachine};
@@ -19,31 +20,31 @@ impl KvStore {
         for entry in entries {
             copy.apply(entry, &mut Vec::new());
         }
-        copy.state.set_engine(copy.engine.write()?);
+        copy.state.set_engine(write_engine(&copy.engine)?);
         Ok(copy.state)
     }
 }
 
 /// Returns the address of each member of the cluster that a state belongs to.
 pub(crate) fn members_of(state: &StateMachine) -> Result<BTreeMap<u64, String>, StoreError> {
-    let stored = Engine::read(state.engine())?.membership;
+    let stored = read_engine(state.engine())?.members;
     Ok(stored
         .nodes()
         .map(|(id, node)| (*id, node.addr.clone()))
         .collect())
 }
 
-/// Makes the entry that set `membership` the state's last applied one.
+/// Makes the entry that set `members` the state's last applied one.
 ///
 /// This ends all sessions, so that their clients learn that the history has changed.
 pub(crate) fn rebase(
     state: &mut StateMachine,
-    membership: StoredMembership<u64, BasicNode>,
+    members: StoredMembership<u64, BasicNode>,
 ) -> Result<(), StoreError> {
-    let last = *membership.log_id();
+    let last = *members.log_id();
     let (term, index) = last.map_or((0, 0), |id| (id.leader_id.term, id.index));
     state.skip(Position { index, term });
-    state.set_engine(Engine { last, membership }.write()?);
+    state.set_engine(write_engine(&Applied { last, members })?);
     *state.parts_mut().1 = Sessions::default();
     Ok(())
 }

@@ -12,7 +12,8 @@ use std::io::{self, Write};
 use serde::Serialize;
 
 use super::entry::Stage;
-use super::state::{Applied, State};
+use super::state::State;
+use crate::applied::Applied;
 use crate::leader_mode::check_applied;
 use crate::machine::{Machine, StateMachine, Versions};
 use crate::sessions::Sessions;

@@ -5,7 +5,6 @@ mod upgrades;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::RaftError;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::entry::{Outcome, Payload, Stage};
@@ -13,7 +12,7 @@ use super::error::{NodeError, RequestError};
 use super::program::{Application, check_known};
 use super::store::{Store, Types};
 use super::window::{AttemptError, Window};
-use crate::local::{LocalNode, Term, Unserved};
+use crate::local::{LocalNode, Proposal, Term, Unserved};
 
 /// The most uncommitted commands. Further writes wait.
 const UNCOMMITTED_MAX: usize = 1_024;
@@ -98,17 +97,13 @@ impl Leading {
         payload: Payload,
         permit: OwnedSemaphorePermit,
     ) -> Result<Outcome, RequestError> {
-        let raft = &self.local.raft;
-        let mut term = Term::current(raft);
         self.check_leading()?;
-        let proposal = raft.client_write_ff(payload).await;
+        let proposal = Proposal::make(&self.local.raft, payload).await;
         let proposal = proposal.map_err(RequestError::stopped)?;
         // The entry keeps its part of the window even if the caller stops waiting.
         let waiting = tokio::spawn(async move {
             let _permit = permit;
-            let written = term.wait(proposal).await?;
-            let written = written.map_err(|_| Unserved::stopped())?;
-            written.map_err(|error| Unserved::of_write(RaftError::APIError(error)))
+            proposal.applied().await
         });
         let written = waiting.await.unwrap_or_else(|_| Err(Unserved::stopped()));
         Ok(written.map_err(RequestError::of)?.data)

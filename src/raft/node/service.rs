@@ -17,6 +17,7 @@ use super::protocol::{
 };
 use super::store::Types;
 use super::window::AttemptError;
+use crate::large_requests::LargeRequests;
 use crate::restore::Survivor;
 use crate::server::RaftService;
 
@@ -24,7 +25,7 @@ use crate::server::RaftService;
 pub(super) const HANDLERS_MAX: usize = FORWARDED_MAX + 128;
 /// The most forwarded requests that are served at once. Further ones are refused, and repeated.
 const FORWARDED_MAX: usize = 1_024;
-/// The most requests over 64 KiB that are held in memory. Further ones wait under flow control.
+/// The most requests over 64 KiB that are held in memory.
 const LARGE_REQUESTS_MAX: usize = 8;
 
 pub(super) struct NodeService {
@@ -32,7 +33,7 @@ pub(super) struct NodeService {
     raft: RaftService<Types>,
     checker: Checker,
     forwarded: Semaphore,
-    large_requests: Semaphore,
+    large_requests: LargeRequests,
 }
 
 impl Service for NodeService {
@@ -58,16 +59,12 @@ impl NodeService {
             checker: Checker::start(leading.store.format.versions.clone()),
             leading,
             forwarded: Semaphore::new(FORWARDED_MAX),
-            large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
+            large_requests: LargeRequests::new(LARGE_REQUESTS_MAX),
         }
     }
 
     async fn dispatch(&self, cx: &CallCx, body: BodyReader) -> Result<Bytes, Status> {
-        // The semaphore is never closed.
-        let _permit = match body.is_buffered() {
-            true => None,
-            false => self.large_requests.acquire().await.ok(),
-        };
+        let _permit = self.large_requests.admit(&body).await;
         let body = body.read_whole(REQUEST_BYTES_MAX).await;
         let body = body.map_err(|error| Status::refused(code::TOO_LARGE, error.to_string()))?;
         match cx.method {

@@ -1,36 +1,14 @@
 //! [`State`]: the result of all applied entries, which is the same on every node.
 
 use aqueduct_rpc::msg::{Codec, Postcard};
-use openraft::{BasicNode, LogId, SnapshotMeta, StoredMembership};
-use serde::{Deserialize, Serialize};
 
 use super::entry::{Command, Entry, Operation, Outcome, Payload, Stage};
+use crate::applied::Applied;
 use crate::machine::{Machine, Response, Versions};
 use crate::sessions::{Lookup, Sessions};
 
 /// The largest response that a session keeps.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-
-/// The last entry and the last membership that a state includes.
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Applied {
-    pub(super) last: Option<LogId<u64>>,
-    pub(super) members: StoredMembership<u64, BasicNode>,
-}
-
-impl Applied {
-    pub(super) fn index(&self) -> u64 {
-        self.last.map_or(0, |id| id.index)
-    }
-
-    pub(super) fn into_meta(self) -> SnapshotMeta<u64, BasicNode> {
-        SnapshotMeta {
-            snapshot_id: self.index().to_string(),
-            last_log_id: self.last,
-            last_membership: self.members,
-        }
-    }
-}
 
 pub(super) struct State {
     pub(super) applied: Applied,
@@ -63,9 +41,7 @@ impl State {
         match payload {
             Payload::Blank => {}
             Payload::Bare(encoded) => return self.execute(0, &encoded),
-            Payload::Membership(members) => {
-                self.applied.members = StoredMembership::new(Some(log_id), members);
-            }
+            Payload::Membership(members) => self.applied.set_members(members),
             Payload::V1(Operation::Upgrade(version)) => self.upgrade(versions, version)?,
             Payload::V1(Operation::Open(nonce)) => {
                 return Ok(Outcome::Opened(self.sessions.open(nonce, log_id.index)));

@@ -26,6 +26,7 @@ const DETERMINISTIC: &[&str] = &[
     "src/kv/snapshot.rs",
     "src/kv/state.rs",
     "src/kv/state",
+    "src/raft/applied.rs",
     "src/raft/node/state.rs",
     "src/raft/sessions.rs",
 ];

@@ -1,0 +1,50 @@
+//! [`Proposal`]: an entry on its way through Raft.
+
+use std::fmt;
+
+use openraft::Raft;
+use openraft::error::{Fatal, RaftError};
+use openraft::raft::{ClientWriteResponse, ClientWriteResult};
+use tokio::sync::oneshot;
+
+use super::{BasicTypes, Term, Unserved};
+
+/// An entry that Raft has taken. It may be committed even if this is dropped.
+pub struct Proposal<C: BasicTypes> {
+    term: Term,
+    response: oneshot::Receiver<ClientWriteResult<C>>,
+}
+
+impl<C: BasicTypes> Proposal<C> {
+    /// Hands an entry to Raft. Entries enter the log in the order of these calls.
+    ///
+    /// # Errors
+    /// If Raft has stopped. The entry then has no effect.
+    ///
+    /// # Cancel safety
+    /// The entry may have been taken.
+    pub async fn make(raft: &Raft<C>, entry: C::D) -> Result<Self, Fatal<u64>> {
+        let term = Term::current(raft);
+        let response = raft.client_write_ff(entry).await?;
+        Ok(Proposal { term, response })
+    }
+
+    /// Waits until the entry is applied, for as long as this node leads in the entry's term.
+    ///
+    /// # Errors
+    /// An outcome that leaves the result unknown, because a later leader may commit the entry.
+    ///
+    /// # Cancel safety
+    /// The entry may still be committed.
+    pub async fn applied(mut self) -> Result<ClientWriteResponse<C>, Unserved> {
+        let written = self.term.wait(self.response).await?;
+        let written = written.map_err(|_| Unserved::stopped())?;
+        written.map_err(|error| Unserved::of_write(RaftError::APIError(error)))
+    }
+}
+
+impl<C: BasicTypes> fmt::Debug for Proposal<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Proposal").finish_non_exhaustive()
+    }
+}
