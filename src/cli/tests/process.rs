@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::Once;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::Duration;
@@ -31,6 +32,10 @@ pub(crate) struct Output {
 
 impl Sandbox {
     pub(crate) fn new() -> Self {
+        // A program inherits an ignored signal, such as SIGINT in a script's background job, but it
+        // starts with the default action for one that its parent handles.
+        static SIGNALS: Once = Once::new();
+        SIGNALS.call_once(|| ctrlc::set_handler(|| std::process::exit(130)).unwrap());
         let sandbox = Sandbox(tempfile::tempdir().unwrap());
         sandbox
             .run("keygen server client unknown")
