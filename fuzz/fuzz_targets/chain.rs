@@ -3,8 +3,8 @@
 #![no_main]
 
 use aqueduct::chain::internal::{
-    Ack, Frame, FrameBuffer, Inventory, Offer, Overlap, Plan, Replica, Snapshot, State, Upward,
-    StoredWatermark, Write, decode_value,
+    Ack, Frame, FrameBuffer, Inventory, Offer, Overlap, Plan, Replica, Snapshot, State,
+    StoredWatermark, Upward, Write, decode_value,
 };
 use aqueduct::chain::{Chain, Member, Store};
 use aqueduct::msg::{Codec, Postcard};
