@@ -78,11 +78,11 @@ pub enum NodeError {
     /// directory is left as it is. See [changing `apply`](crate::StateMachine#changing-apply).
     #[error(
         "the state after write {index} differs from that of {}, so `apply` or a type has changed, or \
-         `apply` is not deterministic. Run the program that applied the writes first. A chain has no \
-         `Upgrade`, so give the new rule a new command. If no program gives that state again, stop \
-         all replicas, start one with `accept_loss` set to the value that it then reports (here \
-         {loss}), and give the others new directories",
-        if *.is_with_head { "the head" } else { "this replica's earlier run" }
+         `apply` is not deterministic. {}. A chain has no `Upgrade`, so give a new rule a new command. \
+         If this replica still does not start, give it a new directory. If no replica is left, start \
+         one with `accept_loss` set to the value that it then reports (here {loss})",
+        if *.is_with_head { "the head" } else { "this replica's earlier run" },
+        if *.is_with_head { "Run the head's program here" } else { "Run the program that it ran before" }
     )]
     #[non_exhaustive]
     OtherState {

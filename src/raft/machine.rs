@@ -77,8 +77,11 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
 /// To notice a mistake, each node takes a checksum of its state about once a second, when it becomes
 /// idle, and when it shuts down. It stops with `NodeError::OtherState` if its replay gives another
 /// state than before, or if its state differs from the leader's. That also reveals an `apply` that is
-/// not deterministic, and a changed type that the shapes do not show. The program that applied the log
-/// first can then start again. If no program gives that state again, the error names the way to go on.
+/// not deterministic, and a changed type that the shapes do not show.
+///
+/// The leader's state counts, because clients have seen its responses. If the leader alone has the
+/// changed program, the other members therefore stop, and start again with that program. To return to
+/// the old one instead, [recover](crate::RaftNode::recover) from a member that ran it.
 ///
 /// Checksums take at most 1% of a node's time, so those of a large state are rarer. Until the next
 /// one, a node may serve a state that differs, and the replay after a crash is checked only up to the

@@ -98,10 +98,15 @@ pub enum NodeError {
     /// is left as it is. See [changing `apply`](crate::StateMachine#changing-apply).
     #[error(
         "the state after entry {index} differs from that of {}, so `apply` or a type has changed, or \
-         `apply` is not deterministic. Run the program that applied the log first, and make the change \
-         with an `Upgrade`. If no program gives that state again, stop all members, and call \
-         `RaftNode::recover` on one",
-        if *.is_with_leader { "the leader" } else { "this node's earlier run" }
+         `apply` is not deterministic. {}, and make changes with an `Upgrade`. If this node still does \
+         not start, replace it as a member. If no majority is left for that, or to give up the other \
+         state, stop all members, and call `RaftNode::recover` on the one whose state is right",
+        if *.is_with_leader { "the leader" } else { "this node's earlier run" },
+        if *.is_with_leader {
+            "Clients have seen the leader's state, so run the leader's program here"
+        } else {
+            "Run the program that this node ran before"
+        }
     )]
     #[non_exhaustive]
     OtherState {

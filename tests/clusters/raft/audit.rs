@@ -146,6 +146,39 @@ fn a_member_whose_state_differs_from_the_leaders_stops_until_its_program_agrees(
 }
 
 #[test]
+fn members_that_a_changed_leader_has_stopped_go_on_with_either_program() {
+    type Changed = Account<50>;
+    run(async {
+        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(2));
+        let config = |id: u64| config(id, &members[..id as usize], parent.path());
+        let leader = RaftNode::<Changed>::start(config(1)).await.unwrap();
+        let unchanged = RaftNode::<Account<0>>::start(config(2)).await.unwrap();
+        leader.leader_changed(None).await.unwrap();
+        leader.add_learner(2, &members[1].1).await.unwrap();
+        leader.change_membership([1, 2]).await.unwrap();
+        assert_eq!(leader.submit(&-30).await, Ok(Ok(())));
+        let error = unchanged.stopped().await;
+        assert!(error.to_string().contains("the leader's program"), "{error}");
+        assert_other_state(&unchanged.shutdown().await.unwrap_err(), true);
+        let copy = tempfile::tempdir().unwrap();
+        let mut recovered = config(2);
+        copy_directory(&recovered.directory, copy.path());
+        recovered.directory = copy.path().into();
+
+        let changed = RaftNode::<Changed>::start(config(2)).await.unwrap();
+        assert_eq!(changed.read(&()).await, Ok(-30));
+        changed.shutdown().await.unwrap();
+        leader.shutdown().await.unwrap();
+
+        RaftNode::<Account<0>>::recover(&recovered, &[1])
+            .await
+            .unwrap();
+        let unchanged = RaftNode::<Account<0>>::start(recovered).await.unwrap();
+        assert_eq!(unchanged.read(&()).await, Ok(0));
+    });
+}
+
+#[test]
 fn a_state_that_no_program_gives_again_can_be_recovered() {
     type Unsteady = Account<UNSTEADY>;
     run(async {
