@@ -41,7 +41,7 @@ crates=$(cargo tree --locked -p aqueduct-cli "${@:2}" --edges normal,no-proc-mac
         heading "$crate $release: $license"
         # The crates that are named here are published without their license.
         case "$crate: $license" in
-        'openraft: MIT OR Apache-2.0') cat "$rust/licenses/Apache-2.0.txt" ;;
+        openraft*': MIT OR Apache-2.0') cat "$rust/licenses/Apache-2.0.txt" ;;
         plotters*': MIT') mit '2019-2022 Hao Hou, 2022-2025 The plotters-rs contributors' ;;
         *) packed_licenses "$crate-${release#v}" ;;
         esac

@@ -48,9 +48,7 @@ step_feature_pairs() {
         done
     done
     check_features mio sim trace
-    # Another crate in the application's build may enable this, which changes openraft's traits.
-    echo 'openraft = { version = "0.9", features = ["generic-snapshot-data"] }' >>Cargo.toml
-    check_features raft
+    check_features raft single-term-leader
 }
 
 # need_declared_rust MANIFEST: puts the manifest's `rust-version` first on the PATH.

@@ -70,7 +70,7 @@ step_hyper() {
     "${example[@]}" | cmp - target/ci/sim_http.out || fail "sim_http does not repeat its run"
 }
 
-# openraft's default mode, in which a term may have several leaders.
+# The library's default mode, in which a term may have several leaders.
 step_several_leaders() {
     CLUSTER_SEEDS=2 timeout 1500 cargo test -p aqueduct-clusters --no-default-features \
         -- r3_ r4_ r9_ r19_

@@ -302,10 +302,8 @@ impl Shared {
                 if let Outcome::Applied(response) = self.write(&write, &mut attempts).await? {
                     return Ok(response);
                 }
-                self.session.on_expired(ticket);
-                if attempts.maybe_applied {
-                    return Err(ChainError::Unknown("the session has expired".into()));
-                }
+                let expired = self.session.on_expired(ticket, attempts.maybe_applied);
+                expired.map_err(ChainError::Unknown)?;
             }
         };
         let result = timeout(self.timeout, executing).await;

@@ -9,18 +9,20 @@ mod files;
 use std::collections::VecDeque;
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, Cursor, Write as _};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use aqueduct_raft::internal::{
-    DiskFailure, InUse, Schema, Sessions, Unsaved, create_directory, make_private,
-    retry_while_busy, trust_entries,
+    DirectoryError, DiskFailure, InUse, Schema, Sessions, Unsaved, create_directory, make_private,
+    retry_while_busy,
 };
 use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
 use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
-use openraft::{CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, RaftLogReader};
+use openraft::type_config::alias::LogIdOf;
+use openraft::vote::leader_id_adv::LeaderId;
+use openraft::{EmptyNode, Entry, EntryPayload, LogId, RaftLogReader};
 use serde::{Deserialize, Serialize};
 
 use self::files::{INCOMING, LOG, SNAPSHOT, UNCOMMITTED, UNFINISHED};
@@ -49,7 +51,7 @@ enum Record {
     },
 }
 
-/// A zero-sized node ID. It makes the encoding of log IDs independent of openraft's features.
+/// A zero-sized node ID. A log ID then consists of the term and the index.
 #[derive(
     Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize,
 )]
@@ -58,6 +60,12 @@ struct NoNode;
 impl fmt::Display for NoNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("chain")
+    }
+}
+
+impl fmt::Display for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("writes")
     }
 }
 
@@ -338,7 +346,7 @@ impl Storage {
             steps.add();
             Ok((
                 path,
-                open_log(&directory, &me).map_err(|it| it.into_error(&directory))?,
+                open_log(&directory, &me, false).map_err(|it| it.into_error(&directory))?,
             ))
         });
         let (path, log) = moving.await?;
@@ -472,8 +480,14 @@ fn last_used_session<S: StateMachine>(state: &State<S>, writes: &[Write]) -> u64
     writes.iter().filter_map(opened_at).max().unwrap_or(0)
 }
 
-fn log_id(index: u64) -> LogId<NoNode> {
-    LogId::new(CommittedLeaderId::new(0, NoNode), index)
+fn log_id(index: u64) -> LogIdOf<Types> {
+    LogId::new(
+        LeaderId {
+            term: 0,
+            node_id: NoNode,
+        },
+        index,
+    )
 }
 
 /// Runs disk or CPU work outside the runtime's worker threads.
@@ -523,10 +537,7 @@ fn open_files<S: StateMachine>(
     create_directory(directory).map_err(|error| wrong(directory, error))?;
     let moved = files::resume_move(directory)?;
     let has_snapshot = directory.join(SNAPSHOT).try_exists()?;
-    if has_snapshot && fs::metadata(directory.join(LOG)).map_or(0, |it| it.len()) == 0 {
-        return Err(damaged(directory, LOG, "it is missing or empty").into());
-    }
-    let log = open_log(directory, me)?;
+    let log = open_log(directory, me, has_snapshot)?;
     let (state, commands) = (has_snapshot.then_some(0), Some(0));
     let schema = schema.adopt(log.schema().as_deref(), InUse { state, commands });
     let schema = schema.map_err(|why| wrong(directory, why))?;
@@ -545,21 +556,34 @@ fn open_files<S: StateMachine>(
     }
 }
 
-fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, Unopened> {
-    let log = RedbLog::open(directory.join(LOG), me);
-    Err(Unopened::Failed(match log.map(trust_entries) {
+fn open_log(
+    directory: &Path,
+    me: &PeerIdentity,
+    has_snapshot: bool,
+) -> Result<RedbLog<Types>, Unopened> {
+    let has_state = || Ok::<_, std::convert::Infallible>(has_snapshot);
+    let error = match aqueduct_raft::internal::open_log(directory, me, has_state) {
         Ok(log) => return Ok(log),
-        Err(OpenError::InUse) => return Err(Unopened::InUse),
-        Err(OpenError::Corrupt { at, what }) => damaged(directory, LOG, format!("in {at}, {what}")),
-        Err(OpenError::WrongNode { got, .. }) => match Postcard.decode::<(String, u64)>(&got) {
+        Err(DirectoryError::Log(error)) => error,
+        Err(DirectoryError::MissingLog) => {
+            return Err(damaged(directory, LOG, "it is missing or empty").into());
+        }
+        Err(DirectoryError::Unfinished) => {
+            return Err(wrong(directory, "it belongs to a Raft node").into());
+        }
+    };
+    Err(Unopened::Failed(match error {
+        OpenError::InUse => return Err(Unopened::InUse),
+        OpenError::Corrupt { at, what } => damaged(directory, LOG, format!("in {at}, {what}")),
+        OpenError::WrongNode { got, .. } => match Postcard.decode::<(String, u64)>(&got) {
             Ok((name, id)) => wrong(
                 directory,
                 format!("it belongs to replica {id} of chain {name:?}"),
             ),
             Err(_) => wrong(directory, "it belongs to a Raft node"),
         },
-        Err(OpenError::Io(error)) => wrong(directory, format!("cannot open `{LOG}`: {error}")),
-        Err(other) => wrong(directory, other),
+        OpenError::Io(error) => wrong(directory, format!("cannot open `{LOG}`: {error}")),
+        other => wrong(directory, other),
     }))
 }
 

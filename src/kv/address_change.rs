@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aqueduct_raft::internal::{Leadership, Term};
-use openraft::{BasicNode, ChangeMembers, Membership};
+use aqueduct_raft::internal::{Leadership, Membership, Term};
+use openraft::{BasicNode, ChangeMembers};
 
 use super::shared::NodeShared;
 
@@ -33,7 +33,7 @@ pub(super) async fn run(shared: Arc<NodeShared>, mut moved: BTreeMap<u64, String
                 .iter()
                 .map(|(id, address)| (*id, BasicNode::new(address)));
             let change = ChangeMembers::SetNodes(nodes.collect());
-            let mut term = Term::current(&shared.local.raft);
+            let term = Term::current(&shared.local.monitor);
             let changing = shared.local.raft.change_membership(change, false);
             match term.wait(changing).await {
                 Ok(Ok(_)) => {}
@@ -45,9 +45,8 @@ pub(super) async fn run(shared: Arc<NodeShared>, mut moved: BTreeMap<u64, String
 }
 
 /// Returns the latest membership, unless another leader may still replace it.
-fn committed_members(shared: &NodeShared) -> Option<Membership<u64, BasicNode>> {
-    let metrics = shared.local.raft.metrics();
-    let metrics = metrics.borrow();
-    let latest = &metrics.membership_config;
-    (*latest.log_id() <= metrics.last_applied).then(|| latest.membership().clone())
+fn committed_members(shared: &NodeShared) -> Option<Membership> {
+    let server = shared.local.monitor.server();
+    let latest = &server.membership_config;
+    (*latest == server.committed_membership_config).then(|| latest.membership().clone())
 }

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use aqueduct_raft::internal::wire_version;
+use aqueduct_raft::internal::WIRE_VERSION;
 use aqueduct_rpc::internal::{CallWindow, size_class};
 use bytes::Bytes;
 use portable_atomic::AtomicU64;
@@ -253,7 +253,7 @@ impl KvClient {
         let shared = Arc::new(ClientShared {
             started: WRITES_MAX.map(|it| CallWindow::fixed(it, config.timeout)),
             sent: WRITES_MAX.map(|it| CallWindow::new(it, config.timeout)),
-            router: Router::new(seeds, config, wire_version::<u64>()),
+            router: Router::new(seeds, config, WIRE_VERSION),
             client,
             attempt,
             window: Arc::new(SequenceWindow::new(client)),

@@ -5,6 +5,7 @@ pub use aqueduct_raft::internal::{Contact, MemberState};
 pub use crate::answer::Change;
 pub use crate::clock::{ExpiryId, LeaseClock, NotHeld, Renewal};
 pub use crate::lease::LeaseView;
+pub use crate::machine::{KvTypes, Requests};
 pub use crate::snapshot::{read_snapshot, write_snapshot};
 pub use crate::state::Applied;
 use crate::{KvClient, KvError, NodeConfig, NodeStatus};

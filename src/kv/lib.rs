@@ -10,18 +10,13 @@
 //! ```
 //!
 //! [`StateMachine`] deterministically applies writes, transactions, leases and sessions.
-//! [`KvStore`] persists it for openraft, next to a [`RedbLog`](aqueduct_raft::RedbLog).
+//! [`KvStore`] persists it, next to a [`RedbLog`](aqueduct_raft::RedbLog).
 //!
 //! Time stays outside the state machine: the leader tracks the deadlines of leases, and each holder
 //! tracks its own. [`Mutex`] builds locks and elections from commands, and [`fence`] rejects stale
 //! holders.
 //!
 //! [`KvClient::backup`], [`restore`] and [`recover_with`] handle the loss of a cluster.
-
-#![expect(
-    clippy::result_large_err,
-    reason = "the errors are openraft's, and their size is its choice"
-)]
 
 mod access;
 mod address_change;
@@ -67,7 +62,7 @@ pub use config::{NodeConfig, NodeError};
 pub use disk::StoreError;
 pub use events::{Event, Watched};
 pub use limits::Limits;
-pub use machine::{KvStore, KvTypes};
+pub use machine::KvStore;
 pub use node::KvNode;
 pub use protocol::{Consistency, Found, NodeReport, NodeStatus, PeerProblem};
 pub use recipe::{LockState, Mutex};

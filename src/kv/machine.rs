@@ -1,4 +1,4 @@
-//! [`KvStore`], which implements openraft's state machine traits in memory and on disk.
+//! [`KvStore`], the store's replicated state in memory and on disk.
 
 mod dirty;
 mod open;
@@ -7,21 +7,20 @@ mod rebase;
 
 use std::fmt::{self, Debug};
 use std::fs::File;
-use std::io::{self, Seek};
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::system_clock;
 use aqueduct_proto::time::Time;
+use aqueduct_raft::NetTypes;
 use aqueduct_raft::internal::{
-    Applied, BasicTypes, DiskFailure, LocalStore, SnapshotDir, TempFile, Transfer, check_applied,
+    Adapter, Applied, BasicTypes, DiskFailure, LeaderId, Replicated, SnapshotDir, check_applied,
 };
 use bytes::Bytes;
-use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::{
-    AnyError, BasicNode, Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder,
-    SnapshotMeta, StorageError, StorageIOError, StoredMembership,
-};
+use openraft::EntryPayload;
+use openraft::type_config::alias::EntryOf;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use self::dirty::Dirty;
@@ -41,34 +40,34 @@ const EXPIRED_MAX: usize = 512;
 const NO_DEADLINE: Duration = Duration::from_secs(60);
 
 openraft::declare_raft_types!(
-    /// The store's openraft type configuration. An entry is a batch of requests, and a snapshot is
-    /// a file.
-    pub KvTypes:
-        D = Vec<Request>,
-        R = Vec<Answer>,
-        NodeId = u64,
-        Node = BasicNode,
-        SnapshotData = Transfer<StateMachine>
+    /// The store's openraft type configuration.
+    pub KvTypes: D = Requests, R = Vec<Answer>, LeaderId = LeaderId
 );
 
-impl BasicTypes for KvTypes {}
+impl NetTypes for KvTypes {
+    type Machine = Adapter<KvStore>;
+}
 
-/// A node's state machine for openraft, held in memory and persisted with redb. Clones share it.
+impl BasicTypes for KvTypes {
+    type Store = KvStore;
+}
+
+/// The requests of one log entry, which share a revision.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Requests(pub Vec<Request>);
+
+/// It shows no key or value, because openraft logs entries.
+impl fmt::Display for Requests {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} requests", self.0.len())
+    }
+}
+
+/// A node's state, held in memory and persisted with redb. Clones share it.
 ///
 /// After a crash, the state is at least as new as the last complete snapshot, and openraft replays
 /// the log from there. Receiving a corrupt snapshot never changes the state, and the sending node
 /// builds a new snapshot.
-///
-/// ```
-/// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_raft as raft}; }
-/// use aqueduct::kv::{KvStore, Limits};
-/// use aqueduct::raft::PeerIdentity;
-///
-/// let folder = tempfile::tempdir()?;
-/// let store = KvStore::open(folder.path(), &PeerIdentity::of(0xA9, &1_u64)?, Limits::default())?;
-/// assert_eq!(store.read(|state| state.records()), 0);
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
 #[derive(Clone)]
 pub struct KvStore {
     shared: Arc<Shared>,
@@ -98,8 +97,6 @@ struct Current {
     dirty: Dirty,
 }
 
-type Outcome<T> = Result<T, StorageError<u64>>;
-
 impl KvStore {
     /// Returns the store's limits.
     pub(super) fn limits(&self) -> &Limits {
@@ -127,17 +124,49 @@ impl KvStore {
     }
 }
 
-impl LocalStore<KvTypes> for KvStore {
+impl Replicated for KvStore {
+    type Entry = EntryOf<KvTypes>;
+    type Reply = Vec<Answer>;
+    /// A snapshot is written from the state's file, which has transactions.
+    type Frozen = ();
+    type Loaded = StateMachine;
+
+    async fn applied(&self) -> io::Result<Applied> {
+        Ok(self.shared.current().engine.clone())
+    }
+
+    async fn apply(&self, entries: Vec<Self::Entry>) -> io::Result<Vec<Vec<Answer>>> {
+        self.shared.apply(entries).map_err(io::Error::other)
+    }
+
+    fn freeze(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn write_snapshot(&self, (): (), to: &File) -> io::Result<Applied> {
+        self.shared.guarded(|it| it.write_snapshot(to))
+    }
+
+    fn snapshot_position(&self, mut from: &File) -> io::Result<Applied> {
+        let head = read_snapshot_head(&mut from, &self.shared.limits).map_err(io::Error::other)?;
+        read_engine(&head.1).map_err(io::Error::other)
+    }
+
+    fn read_snapshot(&self, mut from: &File) -> io::Result<(u64, StateMachine)> {
+        let state = read_snapshot(&mut from, &self.shared.limits).map_err(io::Error::other)?;
+        Ok((state.applied().index, state))
+    }
+
+    fn install(&self, state: StateMachine) -> io::Result<()> {
+        self.shared.guarded(|it| it.install(state))
+    }
+
+    fn files(&self) -> &Arc<SnapshotDir> {
+        &self.shared.files
+    }
+
     fn state_bytes(&self) -> u64 {
         u64::try_from(self.read(|state| state.bytes())).unwrap_or(u64::MAX)
-    }
-
-    fn snapshot_bytes(&self) -> u64 {
-        self.shared.files.current_bytes()
-    }
-
-    fn files(&self) -> Arc<SnapshotDir> {
-        self.shared.files.clone()
     }
 
     fn disk_failure(&self) -> DiskFailure {
@@ -221,10 +250,12 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn apply(
-        &self,
-        entries: impl IntoIterator<Item = Entry<KvTypes>>,
-    ) -> Outcome<Vec<Vec<Answer>>> {
+    /// Runs disk I/O, and stops the node if that finds the state's file damaged.
+    fn guarded<T>(&self, work: impl FnOnce(&Self) -> Result<T, StoreError>) -> io::Result<T> {
+        guarded(&self.failure, || work(self)).map_err(io::Error::other)
+    }
+
+    fn apply(&self, entries: Vec<EntryOf<KvTypes>>) -> Result<Vec<Vec<Answer>>, StoreError> {
         let mut current = self.current();
         let (mut answers, mut changes) = (Vec::new(), Vec::new());
         let now = system_clock::boot();
@@ -234,7 +265,7 @@ impl Shared {
             answers.push(current.apply(entry, &mut changes));
             current.record_changes(now, &changes[begin..]);
         }
-        let engine = write_engine(&current.engine).map_err(apply_failed)?;
+        let engine = write_engine(&current.engine)?;
         current.state.set_engine(engine);
         let applied = current.state.applied();
         let is_earlier = match (due, current.leases.poll_timeout()) {
@@ -243,7 +274,7 @@ impl Shared {
         };
         let (dirty_bytes, wakes_all) = (current.dirty.bytes, current.events.take_turnover());
         drop(current);
-        self.flush_if_due(dirty_bytes).map_err(apply_failed)?;
+        self.flush_if_due(dirty_bytes)?;
         if wakes_all {
             self.watchers.wake_all();
         }
@@ -277,29 +308,6 @@ impl Shared {
         drop(before);
         Ok(())
     }
-
-    /// Returns the current snapshot, or builds a new one if it is corrupt.
-    fn published(&self) -> Result<Option<Snapshot<KvTypes>>, StoreError> {
-        let Some(mut file) = self.files.current()? else {
-            return Ok(None);
-        };
-        let head = read_snapshot_head(&mut file, &self.limits).map_err(StoreError::from);
-        let engine = head.and_then(|(_, engine)| read_engine(&engine));
-        let snapshot = match engine {
-            Ok(engine) if !self.files.is_corrupt() => self.snapshot(engine, file)?,
-            _ => self.build()?,
-        };
-        Ok(Some(snapshot))
-    }
-
-    /// Wraps a snapshot file and its metadata for openraft.
-    fn snapshot(&self, engine: Applied, file: File) -> Result<Snapshot<KvTypes>, StoreError> {
-        let file = Transfer::to_send(file, Arc::clone(&self.files))?;
-        Ok(Snapshot {
-            meta: engine.into_meta(),
-            snapshot: Box::new(file),
-        })
-    }
 }
 
 impl Current {
@@ -323,7 +331,7 @@ impl Current {
         }
     }
 
-    fn apply(&mut self, entry: Entry<KvTypes>, changes: &mut Vec<Change>) -> Vec<Answer> {
+    fn apply(&mut self, entry: EntryOf<KvTypes>, changes: &mut Vec<Change>) -> Vec<Answer> {
         let id = entry.log_id;
         let at = Position {
             index: id.index,
@@ -331,7 +339,7 @@ impl Current {
         };
         self.engine.last = Some(id);
         match entry.payload {
-            EntryPayload::Normal(requests) => {
+            EntryPayload::Normal(Requests(requests)) => {
                 let applied = self.state.apply_all(at, &requests).into_iter();
                 let answers = applied.map(|applied| {
                     changes.extend(applied.changes);
@@ -361,98 +369,6 @@ fn read_engine(bytes: &[u8]) -> Result<Applied, StoreError> {
 fn write_engine(engine: &Applied) -> Result<Bytes, StoreError> {
     let bytes = postcard::to_stdvec(engine).map_err(io::Error::other)?;
     Ok(bytes.into())
-}
-
-fn apply_failed(error: StoreError) -> StorageError<u64> {
-    StorageIOError::write_state_machine(AnyError::new(&error)).into()
-}
-
-/// Runs disk I/O on tokio's blocking thread pool.
-async fn run_blocking<T: Send + 'static>(
-    shared: &Arc<Shared>,
-    work: impl FnOnce(&Shared) -> Result<T, StoreError> + Send + 'static,
-) -> Result<T, AnyError> {
-    let shared = Arc::clone(shared);
-    let done =
-        tokio::task::spawn_blocking(move || guarded(&shared.failure, || work(&shared))).await;
-    match done {
-        Ok(result) => result.map_err(|error| AnyError::new(&error)),
-        Err(error) => Err(AnyError::new(&error)),
-    }
-}
-
-impl RaftSnapshotBuilder<KvTypes> for KvStore {
-    async fn build_snapshot(&mut self) -> Outcome<Snapshot<KvTypes>> {
-        let built = run_blocking(&self.shared, Shared::build).await;
-        built.map_err(|error| StorageIOError::write_snapshot(None, error).into())
-    }
-}
-
-impl RaftStateMachine<KvTypes> for KvStore {
-    type SnapshotBuilder = Self;
-
-    async fn applied_state(
-        &mut self,
-    ) -> Outcome<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
-        let current = self.shared.current();
-        Ok((current.engine.last, current.engine.members.clone()))
-    }
-
-    async fn apply<I>(&mut self, entries: I) -> Outcome<Vec<Vec<Answer>>>
-    where
-        I: IntoIterator<Item = Entry<KvTypes>> + OptionalSend,
-        I::IntoIter: OptionalSend,
-    {
-        self.shared.apply(entries)
-    }
-
-    async fn get_snapshot_builder(&mut self) -> Self {
-        self.clone()
-    }
-
-    async fn begin_receiving_snapshot(&mut self) -> Outcome<Box<Transfer<StateMachine>>> {
-        let begin = |shared: &Shared| {
-            let (files, limits) = (Arc::clone(&shared.files), shared.limits);
-            let verify = move |mut received: TempFile| {
-                received.file.rewind()?;
-                let state = read_snapshot(&mut received.file, &limits).map_err(io::Error::other)?;
-                files.publish(&received, state.applied().index)?;
-                Ok(state)
-            };
-            Ok(Transfer::to_receive(Arc::clone(&shared.files), verify)?)
-        };
-        let file = run_blocking(&self.shared, begin).await;
-        let file = file.map_err(|error| StorageIOError::write_snapshot(None, error))?;
-        Ok(Box::new(file))
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta<u64, BasicNode>,
-        snapshot: Box<Transfer<StateMachine>>,
-    ) -> Outcome<()> {
-        let unreadable = |error: &io::Error| {
-            let signature = Some(meta.signature());
-            StorageIOError::read_snapshot(signature, AnyError::new(error))
-        };
-        let mut snapshot = snapshot;
-        if !snapshot.is_incoming() {
-            // The file belongs to another store, so copy it into this store's directory first.
-            let mut copy = self.begin_receiving_snapshot().await?;
-            let copied = tokio::io::copy(&mut snapshot, &mut copy).await;
-            copied.map_err(|error| unreadable(&error))?;
-            snapshot = copy;
-        }
-        let state = snapshot.into_state().await;
-        let state = state.map_err(|error| unreadable(&error))?;
-        let installed = run_blocking(&self.shared, move |shared| shared.install(state)).await;
-        installed.map_err(|error| StorageIOError::write_state_machine(error).into())
-    }
-
-    async fn get_current_snapshot(&mut self) -> Outcome<Option<Snapshot<KvTypes>>> {
-        let published = run_blocking(&self.shared, Shared::published).await;
-        published.map_err(|error| StorageIOError::read_snapshot(None, error).into())
-    }
 }
 
 impl Debug for KvStore {

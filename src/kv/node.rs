@@ -6,15 +6,13 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use aqueduct_net::tokio::{Endpoint, Listener};
+use aqueduct_net::tokio::Endpoint;
 use aqueduct_raft::internal::{
-    Failure, LocalConfig, LocalNode, LocalStore, SnapshotInterval, retry_while_busy,
+    Failure, LocalConfig, LocalNode, Replicated, SnapshotInterval, retry_while_busy,
 };
-use aqueduct_raft::{OpenError, PeerHealth, PeerIdentity, RaftNet, RaftService};
-use aqueduct_rpc::internal::reserve_for_nodes;
-use aqueduct_rpc::msg::tokio::RpcServer;
+use aqueduct_raft::{OpenError, PeerHealth, PeerIdentity, RaftNet, RaftOf, RaftServer};
 use aqueduct_rpc::msg::{CodecError, Postcard, ServerConfig};
-use openraft::{BasicNode, Raft, ServerState};
+use openraft::ServerState;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -92,6 +90,7 @@ const EXPIRY_BATCH_DELAY: Duration = Duration::from_millis(50);
 pub struct KvNode {
     pub(crate) shared: Arc<NodeShared>,
     tasks: Mutex<JoinSet<()>>,
+    _server: RaftServer,
 }
 
 impl KvNode {
@@ -118,12 +117,9 @@ impl KvNode {
     /// # Cancel safety
     /// It is safe to call again.
     pub async fn initialize(&self, nodes: BTreeMap<u64, String>) -> Result<(), NodeError> {
-        let nodes = nodes.into_iter();
-        let nodes: BTreeMap<_, _> = nodes.map(|(id, addr)| (id, BasicNode { addr })).collect();
-        let (shared, (done, result)) = (Arc::clone(&self.shared), oneshot::channel());
-        let initializing = async move {
-            let _ = done.send(shared.local.net.initialize(&shared.local.raft, nodes).await);
-        };
+        let (initializing, (done, result)) =
+            (self.shared.local.initialize(nodes), oneshot::channel());
+        let initializing = async move { _ = done.send(initializing.await) };
         (self.tasks.lock().unwrap_or_else(PoisonError::into_inner)).spawn(initializing);
         match tokio::time::timeout(INITIALIZE_WAIT, result).await {
             Ok(Ok(Err(error))) => Err(self.shared.failure().unwrap_or_else(|| raft(error))),
@@ -142,7 +138,8 @@ impl KvNode {
     }
 
     /// Returns the openraft handle.
-    pub fn raft(&self) -> &Raft<KvTypes> {
+    #[doc(hidden)]
+    pub fn raft(&self) -> &RaftOf<KvTypes> {
         &self.shared.local.raft
     }
 
@@ -197,8 +194,7 @@ impl KvNode {
     /// # Cancel safety
     /// Cancelling drops the node without waiting for Raft.
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
-        self.hand_over().await;
-        let mut closing = self.shared.local.stop().await;
+        let mut closing = self.shared.local.shutdown().await;
         self.tasks().shutdown().await;
         let store = self.shared.store.closed();
         drop(self);
@@ -285,13 +281,23 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         proposer: Proposer::start(local.raft.clone()),
         local,
     });
-    let serving = serve(Arc::clone(&shared), service, listener, config.connections);
-    tasks.spawn(serving);
+    let limits = ServerConfig {
+        threads: HANDLERS_MAX,
+        connections: config.connections,
+        request_max: REQUEST_BYTES_MAX,
+        ..ServerConfig::default()
+    };
+    let service = KvService::new(Arc::clone(&shared), service);
+    let _server = shared.local.serve(listener, limits, service);
     tasks.spawn(stop_on_store_failure(Arc::clone(&shared)));
     tasks.spawn(expire_leases(Arc::clone(&shared)));
     tasks.spawn(address_change::run(Arc::clone(&shared), config.moved));
     let tasks = Mutex::new(tasks);
-    Ok(KvNode { shared, tasks })
+    Ok(KvNode {
+        shared,
+        tasks,
+        _server,
+    })
 }
 
 /// Returns a fingerprint of the limits, which peers compare. Nodes with different limits would
@@ -299,26 +305,6 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
 fn limits_fingerprint(limits: &Limits) -> Result<String, CodecError> {
     let bytes = Postcard.encode_unchecked(limits)?;
     Ok(format!("limits {:08x}", crc32c::crc32c(&bytes)))
-}
-
-async fn serve(
-    shared: Arc<NodeShared>,
-    raft: RaftService<KvTypes>,
-    listener: Listener,
-    connections: usize,
-) {
-    let hello = shared.local.net.hello();
-    let config = ServerConfig {
-        threads: HANDLERS_MAX,
-        connections,
-        request_max: REQUEST_BYTES_MAX,
-        ..ServerConfig::default()
-    };
-    let mut server = RpcServer::with_service(hello, config, KvService::new(shared, raft));
-    reserve_for_nodes(&mut server);
-    if let Err(error) = server.serve(&listener).await {
-        tracing::warn!(%error, "the node stopped accepting connections");
-    }
 }
 
 /// Stops Raft when the store's files fail outside openraft's calls, as during a backup or while a
@@ -331,11 +317,11 @@ async fn stop_on_store_failure(shared: Arc<NodeShared>) {
 /// Tracks deadlines while this node is the leader: restarts every TTL on election, and proposes the
 /// expiry of leases and sessions.
 async fn expire_leases(shared: Arc<NodeShared>) {
-    let mut metrics = shared.local.raft.server_metrics();
+    let mut monitor = shared.local.monitor.subscribe();
     loop {
         let (state, term) = {
-            let metrics = metrics.borrow_and_update();
-            (metrics.state, metrics.vote.leader_id().get_term())
+            let metrics = monitor.server();
+            (metrics.state, metrics.vote.leader_id.term)
         };
         let leads = (state == ServerState::Leader).then_some(term);
         let mut expiries = Vec::new();
@@ -354,7 +340,7 @@ async fn expire_leases(shared: Arc<NodeShared>) {
         // Always add the batching delay, even if more leases expired while these were proposed.
         let due = shared.store.until_expiry() + EXPIRY_BATCH_DELAY;
         tokio::select! {
-            changed = metrics.changed() => if changed.is_err() { return },
+            changed = monitor.changed() => if changed.is_none() { return },
             () = tokio::time::sleep(due) => {}
             () = shared.store.earlier_deadline() => {}
         }

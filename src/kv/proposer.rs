@@ -7,15 +7,15 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use aqueduct_raft::internal::{Proposal, Unserved};
-use openraft::Raft;
+use aqueduct_raft::RaftOf;
+use aqueduct_raft::internal::{Monitor, Proposal, Unserved};
 use openraft::raft::ClientWriteResponse;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::command::{ConflictSet, Request};
-use super::machine::KvTypes;
+use super::machine::{KvTypes, Requests};
 use super::protocol::{Outcome, WriteOutcome, Written};
 
 /// How long further commands queue up while a batch is in flight. Each batch costs a disk sync, so
@@ -58,7 +58,7 @@ impl Queued {
 }
 
 impl Proposer {
-    pub(super) fn start(raft: Raft<KvTypes>) -> Self {
+    pub(super) fn start(raft: RaftOf<KvTypes>) -> Self {
         let (queue, waiting) = mpsc::channel(QUEUE_CAPACITY);
         tokio::spawn(run(raft, waiting));
         Proposer { queue }
@@ -83,14 +83,15 @@ impl Proposer {
     }
 }
 
-async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Queued>) {
+async fn run(raft: RaftOf<KvTypes>, mut waiting: mpsc::Receiver<Queued>) {
     // The size of each batch in flight, and the task that responds to its callers.
     let mut window = VecDeque::<(usize, JoinHandle<()>)>::new();
+    let monitor = Monitor::of(&raft);
     while let Some(first) = waiting.recv().await {
         let entries = next_batch(first, &mut waiting);
         let size = |it: &Queued| it.request.cmd.bytes().max(COMMAND_BYTES_MIN);
         let bytes = entries.iter().flatten().map(size).sum();
-        let mut responding = propose(&raft, entries).await;
+        let mut responding = propose(&raft, &monitor, entries).await;
         if timeout(BATCH_WAIT, &mut responding).await.is_err() {
             window.push_back((bytes, responding));
         }
@@ -104,11 +105,15 @@ async fn run(raft: Raft<KvTypes>, mut waiting: mpsc::Receiver<Queued>) {
 }
 
 /// Hands the entries to Raft, and returns the task that responds to their callers.
-async fn propose(raft: &Raft<KvTypes>, entries: Vec<Vec<Queued>>) -> JoinHandle<()> {
+async fn propose(
+    raft: &RaftOf<KvTypes>,
+    monitor: &Monitor<KvTypes>,
+    entries: Vec<Vec<Queued>>,
+) -> JoinHandle<()> {
     let mut proposed = Vec::with_capacity(entries.len());
     for entry in entries {
         let (requests, done) = entry.into_iter().map(|it| (it.request, it.done)).unzip();
-        match Proposal::make(raft, requests).await {
+        match Proposal::make(raft, monitor, Requests(requests)).await {
             Ok(proposal) => proposed.push((proposal, done)),
             Err(fatal) => respond(done, Err(Unserved::Failed(fatal.to_string()))),
         }

@@ -6,11 +6,11 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use aqueduct_raft::internal::{
-    self as shared, LOG, LocalNode, LocalStore, Magic, Probe, Restorable, STATE, Source, Survivor,
-    create_snapshot,
+    self as shared, LOG, LocalNode, Magic, Probe, Replicated, Restorable, STATE, Source,
+    StoredMembership, Survivor, create_snapshot,
 };
 use aqueduct_raft::{PeerIdentity, RedbLog};
-use openraft::{BasicNode, RaftLogReader, StoredMembership};
+use openraft::RaftLogReader;
 
 use super::backup::{Backup, BackupError, MAGIC, header, read_backup};
 use super::client::{ClientConfig, KvClient};
@@ -155,11 +155,11 @@ impl Restorable for Node<'_> {
     }
 
     async fn salvage(&self) -> Result<(Backup, RedbLog<KvTypes>), RestoreError> {
-        let (mut store, mut log) = directory::open(self.config).map_err(failed)?;
+        let (store, mut log) = directory::open(self.config).map_err(failed)?;
         if !store.belongs_to(log.directory_id()).map_err(failed)? {
             return Err(failed(NodeError::Mismatched));
         }
-        let next = LocalNode::check_log(&mut log, &mut store).await;
+        let next = LocalNode::check_log(&mut log, &store).await;
         let next = next.map_err(NodeError::of_start).map_err(failed)?;
         let entries = log.try_get_log_entries(next..).await.map_err(raft);
         let state = store.preview(entries.map_err(failed)?).map_err(failed)?;
@@ -190,7 +190,7 @@ impl Restorable for Node<'_> {
     async fn create(
         &self,
         Backup { mut state, .. }: Backup,
-        members: StoredMembership<u64, BasicNode>,
+        members: StoredMembership,
     ) -> Result<(usize, RedbLog<KvTypes>), RestoreError> {
         let (config, directory) = (self.config, &self.config.folder);
         rebase(&mut state, members).map_err(failed)?;

@@ -231,8 +231,8 @@ fn encode(value: &impl Serialize) -> Result<Bytes, Status> {
 
 #[cfg(test)]
 mod tests {
-    use openraft::storage::RaftStateMachine;
-    use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId};
+    use aqueduct_raft::internal::{Replicated, log_id};
+    use openraft::{Entry, EntryPayload};
 
     use super::*;
     use crate::command::Cmd;
@@ -252,13 +252,13 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let me = PeerIdentity::of(7, &1_u64).expect("it has an encoding");
         let store = KvStore::open(directory.path(), &me, Limits::default());
-        let mut store = store.expect("it opens");
+        let store = store.expect("it opens");
         let open = Request::without_session(Cmd::SessionOpen { client: 7 });
         let entry = Entry {
-            log_id: LogId::new(CommittedLeaderId::new(1, 1), 1),
-            payload: EntryPayload::Normal(vec![open]),
+            log_id: log_id(1, 1, 1),
+            payload: EntryPayload::Normal(crate::machine::Requests(vec![open])),
         };
-        store.apply([entry]).await.expect("it is applied");
+        store.apply(vec![entry]).await.expect("it is applied");
         let (open_session, missing_session) = (ExpiryId::Session(7), ExpiryId::Session(8));
         store.update_leadership(Some(1));
         let renewals =

@@ -1,6 +1,6 @@
 //! The state that a node's handle, RPC service and background tasks share.
 
-use aqueduct_raft::internal::{Leadership, LocalNode, LocalStore};
+use aqueduct_raft::internal::{Leadership, LocalNode, Replicated};
 use openraft::ServerState;
 
 use super::access::Access;
@@ -19,8 +19,8 @@ pub(super) struct NodeShared {
 
 impl NodeShared {
     pub(super) fn status(&self) -> NodeStatus {
-        let server = self.local.raft.server_metrics().borrow().clone();
-        let data = self.local.raft.data_metrics().borrow().clone();
+        let server = self.local.monitor.server().clone();
+        let data = self.local.monitor.data().clone();
         let membership = server.membership_config.membership();
         let nodes = membership.nodes();
         let (state, leader) = match self.local.has_stopped() {
@@ -30,7 +30,7 @@ impl NodeShared {
         NodeStatus {
             id: self.local.id,
             state: format!("{state:?}"),
-            term: server.vote.leader_id().get_term(),
+            term: server.vote.leader_id.term,
             leader,
             last_log_index: data.last_log.map(|id| id.index),
             applied_index: self.store.applied_index(),
@@ -51,7 +51,7 @@ impl NodeShared {
 
     pub(super) fn report(&self) -> NodeReport {
         let status = self.status();
-        let last_log = self.local.raft.data_metrics().borrow().last_log;
+        let last_log = self.local.monitor.data().last_log;
         let is_partitioned = *self.local.is_partitioned.borrow();
         let problems = self.local.problems().into_iter().map(|it| PeerProblem {
             id: it.id,

@@ -206,6 +206,7 @@ impl StateMachine {
     ///
     /// # Panics
     /// If it exceeds 1 MiB.
+    #[doc(hidden)]
     pub fn set_engine(&mut self, engine: Bytes) {
         assert!(
             engine.len() <= ENGINE_BYTES_MAX,

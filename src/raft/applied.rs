@@ -1,15 +1,17 @@
 //! [`Applied`]: what openraft needs to know about a state.
 
-use openraft::{BasicNode, LogId, Membership, SnapshotMeta, StoredMembership};
+use openraft::SnapshotMeta;
 use serde::{Deserialize, Serialize};
+
+use crate::leader_mode::{CommittedLeaderId, LogId, Membership, StoredMembership};
 
 /// The last entry and the last membership that a state includes. States and snapshots store it.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct Applied {
     /// The ID of the last entry.
-    pub last: Option<LogId<u64>>,
+    pub last: Option<LogId>,
     /// The last membership.
-    pub members: StoredMembership<u64, BasicNode>,
+    pub members: StoredMembership,
 }
 
 impl Applied {
@@ -19,15 +21,13 @@ impl Applied {
     }
 
     /// Records the membership that the last entry holds.
-    pub fn set_members(&mut self, members: Membership<u64, BasicNode>) {
+    pub fn set_members(&mut self, members: Membership) {
         self.members = StoredMembership::new(self.last, members);
     }
 
     /// Returns openraft's metadata for a snapshot of the state.
-    pub fn into_meta(self) -> SnapshotMeta<u64, BasicNode> {
-        let term = self.last.map_or(0, |id| id.leader_id.term);
+    pub fn into_meta(self) -> SnapshotMeta<CommittedLeaderId, Membership> {
         SnapshotMeta {
-            snapshot_id: format!("{term}-{}", self.index()),
             last_log_id: self.last,
             last_membership: self.members,
         }

@@ -1,10 +1,8 @@
 //! [`elections`]: an election timer with staggered start times and pre-vote.
 //!
-//! openraft 0.9 has no pre-vote (Ongaro's thesis, section 9.6), so a node that returns from a
-//! partition deposes a healthy leader. openraft also draws each node's random timeout only once, so
-//! two nodes can split the vote repeatedly. Finally, it waits for that timeout on top of the leader
-//! lease. This timer instead gives each voter its own start time, called a slot. The voter with the
-//! first slot sends its pre-vote as soon as the lease expires:
+//! openraft's timer is fixed, and waits for a random time on top of the leader lease. This one grows
+//! with the measured latency, and gives each voter its own start time, called a slot. The voter with
+//! the first slot sends its pre-vote (Ongaro's thesis, section 9.6) as soon as the lease expires:
 //!
 //! ```text
 //!   last heartbeat | lease: election_max | slot: 0, 1, 2, ... half heartbeats | pre-vote | vote
@@ -13,21 +11,23 @@
 mod view;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct_rpc::internal::Backoff;
-use openraft::error::Fatal;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
 use openraft::raft::{VoteRequest, VoteResponse};
-use openraft::{Raft, RaftTypeConfig, ServerState};
+use openraft::storage::RaftStateMachine;
+use openraft::{Raft, ServerState};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::view::is_quorum;
 use self::view::{Timeouts, View};
+use crate::types::StandardTypes;
 
 /// A transport for pre-vote requests, such as [`RaftNet`](super::RaftNet).
-pub trait PreVoteTransport<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
+pub trait PreVoteTransport<C: StandardTypes>: Clone + Send + Sync + 'static {
     /// Sends a pre-vote request to `target`, and returns that node's result of [`would_vote`], or
     /// `None` if it is unreachable. The caller applies a timeout.
     #[doc(alias = "pre_vote")]
@@ -35,24 +35,20 @@ pub trait PreVoteTransport<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
         &self,
         target: C::NodeId,
         node: C::Node,
-        request: VoteRequest<C::NodeId>,
-    ) -> impl Future<Output = Option<VoteResponse<C::NodeId>>> + Send;
+        request: VoteRequest<C>,
+    ) -> impl Future<Output = Option<VoteResponse<C>>> + Send;
 
     /// Returns what to add to the election timeouts for slow disks and long paths. The default is
     /// zero. A wrapper around [`RaftNet`](super::RaftNet) should forward it.
     fn election_extension(&self) -> Duration {
         Duration::ZERO
     }
-
-    /// Registers the Raft instance to notify of votes that arrive after openraft's timeout.
-    #[doc(hidden)]
-    fn attach(&self, _raft: &Arc<Raft<C>>) {}
 }
 
 /// Answers a pre-vote request without changing any state.
 ///
 /// The vote is granted if the candidate's log is up to date, and this node has heard no leader for
-/// `election_timeout_max` and no candidate for `election_timeout_min`. A leader with a quorum
+/// the profile's `election_max` and no candidate for its `election_min`. A leader with a quorum
 /// refuses. A node that is about to campaign itself also refuses, unless the candidate comes
 /// earlier in the election order.
 ///
@@ -61,19 +57,19 @@ pub trait PreVoteTransport<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
 ///
 /// # Cancel safety
 /// This function is cancel safe.
-pub async fn would_vote<C: RaftTypeConfig>(
-    raft: &Raft<C>,
-    request: &VoteRequest<C::NodeId>,
-) -> Result<VoteResponse<C::NodeId>, Fatal<C::NodeId>> {
+pub async fn would_vote<C: StandardTypes>(
+    raft: &Raft<C, impl RaftStateMachine<C>>,
+    request: &VoteRequest<C>,
+) -> Result<VoteResponse<C>, Fatal<C>> {
     handle_pre_vote(raft, request, || Duration::ZERO).await
 }
 
 /// As [`would_vote`], with timeouts that are longer by `extension`.
-pub(crate) async fn handle_pre_vote<C: RaftTypeConfig>(
-    raft: &Raft<C>,
-    request: &VoteRequest<C::NodeId>,
+pub(crate) async fn handle_pre_vote<C: StandardTypes>(
+    raft: &Raft<C, impl RaftStateMachine<C>>,
+    request: &VoteRequest<C>,
     extension: impl FnOnce() -> Duration,
-) -> Result<VoteResponse<C::NodeId>, Fatal<C::NodeId>> {
+) -> Result<VoteResponse<C>, Fatal<C>> {
     let view = View::of(raft).await?.extended(extension());
     let grants = view.would_vote_for(request);
     Ok(VoteResponse::new(&view.vote, view.last_log, grants))
@@ -87,9 +83,9 @@ pub(crate) async fn handle_pre_vote<C: RaftTypeConfig>(
 ///
 /// # Cancel safety
 /// This function is cancel safe.
-pub(crate) async fn quiet_for<C: RaftTypeConfig>(
-    raft: &Raft<C>,
-) -> Result<Duration, Fatal<C::NodeId>> {
+pub(crate) async fn quiet_for<C: StandardTypes>(
+    raft: &Raft<C, impl RaftStateMachine<C>>,
+) -> Result<Duration, Fatal<C>> {
     Ok(View::of(raft).await?.quiet_for())
 }
 
@@ -97,32 +93,26 @@ pub(crate) async fn quiet_for<C: RaftTypeConfig>(
 ///
 /// Spawn it on every node, each with a different `seed` for its backoff.
 ///
-/// openraft 0.9 draws its random timeout only once and has no pre-vote, so split votes can repeat,
-/// and a returning node can depose a healthy leader. With this timer, the voters send a pre-vote
-/// one after another when the leader's lease expires (Ongaro's thesis, section 9.6). A voter
-/// campaigns only if a quorum agrees, as [`would_vote`] describes.
+/// The voters send a pre-vote one after another when the leader's lease expires (Ongaro's thesis,
+/// section 9.6). A voter campaigns only if a quorum agrees, as [`would_vote`] describes. With a
+/// [`RaftProfile::growing_config`](crate::RaftProfile::growing_config), these times follow the latency.
 ///
 /// ```no_run
 /// # mod aqueduct { pub use aqueduct_raft as raft; }
-/// # use aqueduct::raft::{NodeAddr, RaftNet};
-/// # use openraft::{Raft, RaftTypeConfig};
-/// # use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
-/// # fn start<C: RaftTypeConfig>(raft: Raft<C>, net: RaftNet<C>)
-/// # where C::Node: NodeAddr, C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin {
+/// # use aqueduct::raft::{NetTypes, RaftNet, RaftOf};
+/// # fn start<C: NetTypes>(raft: RaftOf<C>, net: RaftNet<C>) {
 /// let seed = 7;
 /// tokio::spawn(aqueduct::raft::elections(raft, net, seed));
 /// # }
 /// ```
 ///
 /// # Cancel safety
-/// Cancelling re-enables openraft's own elections.
-pub async fn elections<C: RaftTypeConfig>(
-    raft: Raft<C>,
+/// Cancelling restores openraft's own elections, if its configuration has them.
+pub async fn elections<C: StandardTypes>(
+    raft: Raft<C, impl RaftStateMachine<C>>,
     transport: impl PreVoteTransport<C>,
     seed: u64,
 ) {
-    let raft = Arc::new(raft);
-    transport.attach(&raft);
     let _guard = BuiltinElectionsOff::new(&raft);
     let timeouts = Timeouts::of(raft.config());
     let mut pre_vote_backoff = Backoff::new(timeouts.slot, timeouts.lease, seed);
@@ -149,9 +139,9 @@ pub async fn elections<C: RaftTypeConfig>(
                 pre_vote_backoff.next_delay()
             };
             sleep(delay).await;
-        } else if is_still_due(&raft, &view).await && raft.trigger().elect().await.is_ok() {
+        } else if is_still_due(&raft, &view).await && raft.trigger().elect(false).await.is_ok() {
             let mut metrics = raft.server_metrics();
-            let decided = metrics.wait_for(|metrics| metrics.state != ServerState::Candidate);
+            let decided = metrics.wait_until(|metrics| metrics.state != ServerState::Candidate);
             if timeout(campaign_backoff.next_delay(), decided)
                 .await
                 .is_ok()
@@ -164,13 +154,16 @@ pub async fn elections<C: RaftTypeConfig>(
 
 /// Returns true if no leader or candidate appeared during the pre-vote. If one did, campaigning now
 /// would depose it.
-async fn is_still_due<C: RaftTypeConfig>(raft: &Raft<C>, then: &View<C>) -> bool {
+async fn is_still_due<C: StandardTypes>(
+    raft: &Raft<C, impl RaftStateMachine<C>>,
+    then: &View<C>,
+) -> bool {
     let now = View::of(raft).await;
     now.is_ok_and(|now| now.is_quiet_since(then))
 }
 
 /// Runs a pre-vote, and returns whether a quorum would elect this node.
-async fn wins_pre_vote<C: RaftTypeConfig>(
+async fn wins_pre_vote<C: StandardTypes>(
     view: &View<C>,
     transport: &impl PreVoteTransport<C>,
 ) -> bool {
@@ -199,17 +192,17 @@ async fn wins_pre_vote<C: RaftTypeConfig>(
 }
 
 /// A guard that disables openraft's own elections until it is dropped.
-struct BuiltinElectionsOff<C: RaftTypeConfig>(Raft<C>);
+struct BuiltinElectionsOff<'a, C: StandardTypes, SM: RaftStateMachine<C>>(&'a Raft<C, SM>);
 
-impl<C: RaftTypeConfig> BuiltinElectionsOff<C> {
-    fn new(raft: &Raft<C>) -> Self {
+impl<'a, C: StandardTypes, SM: RaftStateMachine<C>> BuiltinElectionsOff<'a, C, SM> {
+    fn new(raft: &'a Raft<C, SM>) -> Self {
         raft.runtime_config().elect(false);
-        BuiltinElectionsOff(raft.clone())
+        BuiltinElectionsOff(raft)
     }
 }
 
-impl<C: RaftTypeConfig> Drop for BuiltinElectionsOff<C> {
+impl<C: StandardTypes, SM: RaftStateMachine<C>> Drop for BuiltinElectionsOff<'_, C, SM> {
     fn drop(&mut self) {
-        self.0.runtime_config().elect(true);
+        self.0.runtime_config().elect(self.0.config().enable_elect);
     }
 }

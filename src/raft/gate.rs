@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use aqueduct_net::system_clock;
 use aqueduct_rpc::msg::{Hello, Postcard};
-use openraft::RaftTypeConfig;
 use tokio::sync::{Notify, watch};
 
 use crate::admission::{Activity, Decision, IdentityRecord, decide, merge_peer_ledger};
@@ -18,6 +17,7 @@ use crate::history::{EncodedId, History, Owner, RECORDS_MAX, Record};
 use crate::ledger::{Founding, Ledger, Predecessor};
 use crate::log::{LogHandle, RedbLog};
 use crate::refusal::{Refusal, RefusalCause};
+use crate::types::StandardTypes;
 
 /// The feature bit that a node sets in its HELLO message if it supports the IDENTIFY request.
 pub(crate) const IDENTIFY_FEATURE: u32 = 1;
@@ -333,7 +333,7 @@ impl fmt::Debug for Gate {
     }
 }
 
-impl<C: RaftTypeConfig> RedbLog<C> {
+impl<C: StandardTypes> RedbLog<C> {
     /// Returns the cluster's founding ID, as stored when the log was opened. The founding ID is a
     /// random number that distinguishes separately created clusters. A cluster's first leader
     /// chooses it.

@@ -1,8 +1,8 @@
 //! [`QuorumGuard`]: pauses a leader without a quorum, so that the others can elect a new one.
 //!
-//! In openraft 0.9, a leader that has lost its quorum keeps sending heartbeats. A follower that
-//! still receives them refuses all other candidates. If the other nodes need that follower's vote,
-//! the cluster stalls although a quorum is connected (Cloudflare's 2020 outage; openraft#2080).
+//! A follower that still receives the heartbeats of such a leader refuses all other candidates. If the
+//! other nodes need that follower's vote, the cluster stalls although a quorum is connected
+//! (Cloudflare's 2020 outage). openraft's own rule for this has fixed times, which cannot grow.
 //!
 //! The leader cannot tell whether it is blocking an election, so it pauses: it sends nothing for
 //! one lease plus one election timeout. The pause costs nothing even if no other leader is elected,
@@ -19,7 +19,7 @@ use aqueduct_proto::time::Time;
 /// A sans-I/O rule that makes a leader without a quorum stop sending periodically, so that the
 /// other nodes can elect a new leader.
 ///
-/// In openraft 0.9 such a leader keeps sending heartbeats, which can prevent an election. After
+/// The heartbeats of such a leader can prevent an election. After
 /// twice the maximum election timeout without a quorum, it therefore alternates between silence and
 /// sending. [`RaftNet`](crate::RaftNet) applies this rule by itself.
 #[derive(Clone, PartialEq, Eq, Debug)]

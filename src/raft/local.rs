@@ -15,10 +15,9 @@ mod unserved;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::impls::OneshotResponder;
-use openraft::storage::RaftStateMachine;
-use openraft::{BasicNode, LogId, Membership, Raft, RaftTypeConfig, ServerState, TokioRuntime};
-use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
+use openraft::impls::{ProgressResponder, TokioRuntime};
+use openraft::raft::ClientWriteResult;
+use openraft::{BasicNode, ChangeMembers, ServerState};
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::members::{ADDR_BYTES_MAX, MEMBERS_MAX};
@@ -31,40 +30,31 @@ pub use self::stop::{Closing, Failure};
 pub use self::term::Term;
 pub use self::unserved::{Leader, Unserved};
 use crate::durable::DiskFailure;
+use crate::leader_mode::{LeaderId, LogId, Membership};
 use crate::log::RedbLog;
+use crate::monitor::Monitor;
 use crate::net::RaftNet;
 use crate::reads::ReadBatcher;
-use crate::snapshots::SnapshotDir;
+use crate::replicated::{Adapter, Replicated};
+use crate::types::{NetTypes, RaftOf};
 
 /// A follower counts as unreachable if nothing has arrived from it for this long.
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// A type configuration with openraft's default IDs, addresses and runtime.
 pub trait BasicTypes:
-    RaftTypeConfig<
+    NetTypes<
         NodeId = u64,
         Node = BasicNode,
+        LeaderId = LeaderId,
+        MembershipEdit = ChangeMembers<u64, BasicNode>,
         AsyncRuntime = TokioRuntime,
-        Responder = OneshotResponder<Self>,
-        // openraft implies this, unless a crate enables its `generic-snapshot-data`.
-        SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
+        Responder<ClientWriteResult<Self>> = ProgressResponder<Self, ClientWriteResult<Self>>,
+        Machine = Adapter<<Self as BasicTypes>::Store>,
     >
 {
-}
-
-/// A state machine with snapshot files. Clones share it.
-pub trait LocalStore<C: BasicTypes>: RaftStateMachine<C> + Clone {
-    /// Returns the size of the state in bytes, or an estimate.
-    fn state_bytes(&self) -> u64;
-
-    /// Returns the size of the current snapshot in bytes.
-    fn snapshot_bytes(&self) -> u64;
-
-    /// Returns the handle through which its files report that they have failed.
-    fn disk_failure(&self) -> DiskFailure;
-
-    /// Returns the directory of its snapshots.
-    fn files(&self) -> Arc<SnapshotDir>;
+    /// The state.
+    type Store: Replicated<Entry = Self::Entry, Reply = Self::R>;
 }
 
 /// This process's member of a cluster. Each clone keeps the log open.
@@ -73,7 +63,9 @@ pub struct LocalNode<C: BasicTypes> {
     /// The node ID.
     pub id: u64,
     /// The openraft handle.
-    pub raft: Raft<C>,
+    pub raft: RaftOf<C>,
+    /// Its metrics.
+    pub monitor: Monitor<C>,
     /// The connections to the other nodes.
     pub net: RaftNet<C>,
     /// The log.
@@ -84,7 +76,7 @@ pub struct LocalNode<C: BasicTypes> {
     /// misses.
     pub is_partitioned: watch::Receiver<bool>,
     /// The entry of the latest committed membership that, according to a member, lacks this node.
-    removal: watch::Receiver<Option<LogId<u64>>>,
+    removal: watch::Receiver<Option<LogId>>,
     /// The number of transfers of the leadership in progress. Proposals wait meanwhile, so that the
     /// successor can catch up.
     transfers: watch::Sender<usize>,
@@ -107,20 +99,13 @@ pub enum Leadership {
 
 impl<C: BasicTypes> LocalNode<C> {
     /// Returns the latest membership that this node knows.
-    pub fn members(&self) -> Membership<u64, BasicNode> {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow();
-        metrics.membership_config.membership().clone()
+    pub fn members(&self) -> Membership {
+        self.monitor.server().membership_config.membership().clone()
     }
 
     /// Returns whether the latest membership that this node knows of includes it.
     fn is_member(&self) -> bool {
-        let members = self
-            .raft
-            .server_metrics()
-            .borrow()
-            .membership_config
-            .clone();
+        let members = self.monitor.server().membership_config.clone();
         members.membership().get_node(&self.id).is_some() && !self.was_removed()
     }
 
@@ -146,8 +131,7 @@ impl<C: BasicTypes> LocalNode<C> {
         if self.has_stopped() {
             return Leadership::Unknown;
         }
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.monitor.server();
         if metrics.state == ServerState::Leader {
             return Leadership::Here;
         }
@@ -157,7 +141,7 @@ impl<C: BasicTypes> LocalNode<C> {
 
     /// Returns the leader, which may be this node, unless this node has lost contact with it.
     pub fn reachable_leader(&self) -> Option<Leader> {
-        let leader = Leader::of(&self.raft.server_metrics().borrow());
+        let leader = Leader::of(&self.monitor.server());
         leader.filter(|_| !*self.is_partitioned.borrow())
     }
 

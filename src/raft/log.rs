@@ -18,7 +18,6 @@ mod file;
 mod handle;
 mod open;
 mod receipt;
-mod recent;
 mod schema;
 mod seal;
 mod sizes;
@@ -28,31 +27,31 @@ mod tail;
 mod writer;
 
 use std::fmt::{self, Debug};
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::LogId;
+use openraft::entry::RaftEntry;
 use openraft::storage::RaftLogStorage;
-use openraft::{
-    AnyError, ErrorSubject, ErrorVerb, LogId, RaftLogId, RaftTypeConfig, StorageError,
-    StorageIOError,
-};
+use openraft::type_config::alias::LogIdOf;
+use openraft::vote::RaftCommittedLeaderId;
 use redb::{Database, StorageBackend};
 use tokio::sync::{oneshot, watch};
 
 use self::disk::Write;
 pub use self::error::{CorruptionLocation, OpenError};
 use self::file::{Db, LogFile};
-pub(crate) use self::handle::{LogHandle, Unflushed};
+pub(crate) use self::handle::LogHandle;
 use self::open::Contents;
-pub(crate) use self::recent::RecentEntries;
 use self::seal::unseal;
 use self::writer::{CommitTimes, Completion, Job, WriteObserver, Writer};
 use super::PeerIdentity;
 use crate::durable::{DiskFailure, OpenDatabase};
-use aqueduct_rpc::msg::{Codec, Postcard};
+use crate::types::StandardTypes;
 
 /// Settings for a [`RedbLog`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -68,7 +67,7 @@ impl Default for LogConfig {
 }
 
 /// On-disk storage for a node's log, vote and committed index. It implements openraft's
-/// `RaftLogStorage` for any type configuration.
+/// `RaftLogStorage`.
 ///
 /// Clones share the same log and can read it concurrently. Dropping the last clone waits for
 /// pending writes and closes the file.
@@ -76,10 +75,9 @@ impl Default for LogConfig {
 /// ```
 /// # mod aqueduct { pub use aqueduct_raft as raft; }
 /// use aqueduct::raft::{PeerIdentity, RedbLog};
-/// use openraft::storage::RaftLogStorage;
-/// use std::io::Cursor;
+/// use openraft::storage::{RaftLogReader, RaftLogStorage};
 ///
-/// openraft::declare_raft_types!(pub Types: D = String, R = String, NodeId = u64, Node = openraft::BasicNode);
+/// openraft::declare_raft_types!(pub Types: D = String, R = String);
 ///
 /// # tokio::runtime::Builder::new_current_thread().build()?.block_on(async {
 /// let directory = tempfile::tempdir()?;
@@ -102,10 +100,7 @@ impl Default for LogConfig {
 /// the format.
 ///
 /// Entries, votes and truncations are durable before they are acknowledged. Purges and the
-/// committed index are synced with the next such write, or on close. With
-/// [`RaftNetBuilder::log`](crate::RaftNetBuilder::log), a leader replicates entries while its own
-/// disk writes them, but nothing is applied or announced as committed before that write has
-/// finished.
+/// committed index are synced with the next such write, or on close.
 ///
 /// | Disk fault | Result |
 /// |---|---|
@@ -119,28 +114,25 @@ impl Default for LogConfig {
 /// `fsync` never wrote. Never truncate a corrupt log. Replace the node instead, as
 /// [`OpenError::Corrupt`] describes.
 ///
-/// A snapshot that conflicts with the log discards the whole log (Raft paper, figure 13). A
-/// restarted leader must be elected again, because it may have replicated entries that its own disk
-/// lost. The log therefore returns the node's own vote as uncommitted.
+/// A snapshot that conflicts with the log discards the whole log (Raft paper, figure 13).
 ///
 /// # Performance
 ///
 /// One thread writes all queued operations in one transaction, which takes one `fsync`, or two on a
-/// custom backend. openraft 0.9 waits for each append, so batch your commands into entries to share
-/// that cost. Recent and unwritten entries are cached, and `append` waits while more than 16 MiB is
-/// unwritten.
+/// custom backend. Recent and unwritten entries are cached, and `append` waits while more than
+/// 16 MiB is unwritten.
 ///
 /// Opening verifies the whole file, so purge regularly to keep startup fast. A purge proceeds in
 /// small steps, so it does not delay heartbeats. A mostly empty file with at most 64 MiB of entries
 /// is compacted while the log is idle.
-pub struct RedbLog<C: RaftTypeConfig> {
+pub struct RedbLog<C: StandardTypes> {
     shared: Arc<Shared<C>>,
     /// Whether `append` refuses an entry that cannot be read back.
     pub(crate) checks_entries: bool,
 }
 
 /// Field order matters: the writer must be dropped before the file is closed.
-struct Shared<C: RaftTypeConfig> {
+struct Shared<C: StandardTypes> {
     writer: Writer,
     /// The sequence number of the last write. Holding this lock keeps writes in order. Lock it
     /// before `state`, never while `state` is held.
@@ -148,32 +140,24 @@ struct Shared<C: RaftTypeConfig> {
     state: Arc<Mutex<State<C>>>,
     times: Arc<CommitTimes>,
     db: Db,
-    /// This node's ID, if it can be decoded.
-    me: Option<C::NodeId>,
     /// Dropped after the file is closed, which completes the future from `RedbLog::closed`.
     open: watch::Sender<()>,
 }
 
 /// The in-memory state of the log.
-struct State<C: RaftTypeConfig> {
+struct State<C: StandardTypes> {
     contents: Contents<C>,
     /// The size in bytes of the entries that are not yet written.
     backlog: usize,
-    /// The write of the committed index, which is deferred until the next transaction.
-    deferred: Option<Write>,
-    /// Tracks the appends that are not on disk yet. It is `Some` only if a leader's appends may
-    /// complete before they are durable.
-    unflushed: Option<Unflushed>,
-    /// Signals that entries have been added.
-    appended: watch::Sender<()>,
+    /// The write of the committed index, which joins a later transaction. It must not reach the disk
+    /// before the write with this number, which may hold the committed entries.
+    deferred: Option<(u64, Write)>,
     /// What messages call the log: its path, if it has one.
     name: String,
     failed: DiskFailure,
 }
 
-type Outcome<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
-
-impl<C: RaftTypeConfig> RedbLog<C> {
+impl<C: StandardTypes> RedbLog<C> {
     /// Opens or creates the log at `path`. A small file at `path` plus `.receipt` records the last
     /// durable commit, so that a lost commit is detected.
     ///
@@ -207,15 +191,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         identity: &PeerIdentity,
         config: &LogConfig,
     ) -> Result<Self, OpenError> {
-        let mut contents = open::read::<C>(&db, identity)?;
-        // A leader replicates entries before they are durable locally, so after a crash its
-        // followers may have entries that it has lost. openraft 0.9 lets a restarted leader
-        // continue in the same term, where it could reuse the IDs of those entries. To force a new
-        // election, mark the node's vote for itself as uncommitted.
-        let me = Postcard.decode::<C::NodeId>(&identity.node).ok();
-        if let Some(vote) = &mut contents.vote {
-            vote.committed &= vote.leader_id().voted_for() != me;
-        }
+        let contents = open::read::<C>(&db, identity)?;
         let sweep = sweep::Sweep::below(next(&contents.purged));
         let name = path
             .as_ref()
@@ -226,8 +202,6 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             contents,
             backlog: 0,
             deferred: None,
-            unflushed: None,
-            appended: watch::Sender::new(()),
             name,
             failed,
         };
@@ -241,7 +215,6 @@ impl<C: RaftTypeConfig> RedbLog<C> {
             state,
             times,
             db,
-            me,
             open: watch::Sender::new(()),
         };
         Ok(RedbLog {
@@ -256,19 +229,16 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     /// snapshot may have entries that conflict with the snapshot.
     ///
     /// # Errors
-    /// An openraft storage error if the log cannot be read or written.
+    /// If the log cannot be read or written.
     ///
     /// # Cancel safety
     /// A write that has started still completes. Call this method again before starting openraft.
-    pub async fn reconcile(
-        &mut self,
-        applied: Option<LogId<C::NodeId>>,
-    ) -> Result<(), StorageError<C::NodeId>> {
+    pub async fn reconcile(&mut self, applied: Option<LogIdOf<C>>) -> io::Result<()> {
         let Some(applied) = applied else {
             return Ok(());
         };
         let stored = self.lock().id_at(applied.index, &self.shared.db);
-        let stored = stored.map_err(|what| failure(ErrorSubject::Logs, ErrorVerb::Read, what))?;
+        let stored = stored.map_err(io::Error::other)?;
         let is_purged = next(&self.lock().contents.purged) > applied.index;
         if is_purged || stored.as_ref() == Some(&applied) {
             return Ok(());
@@ -324,8 +294,8 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     /// order as the changes.
     fn submit(
         &self,
-        change: impl FnOnce(&mut State<C>, u64) -> Outcome<C, (Write, Completion)>,
-    ) -> Outcome<C, ()> {
+        change: impl FnOnce(&mut State<C>, u64) -> io::Result<(Write, Completion)>,
+    ) -> io::Result<()> {
         let mut order = lock(&self.shared.order);
         let number = *order + 1;
         let (write, done) = change(&mut self.lock(), number)?;
@@ -341,32 +311,26 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     /// Changes the in-memory state, queues the matching write, and waits until it completes.
     async fn write(
         &self,
-        verb: ErrorVerb,
-        subject: ErrorSubject<C::NodeId>,
         change: impl FnOnce(&mut State<C>) -> Result<Write, String>,
-    ) -> Outcome<C, ()> {
+    ) -> io::Result<()> {
         let (done, result) = oneshot::channel();
         let done: Completion = Box::new(move |result| {
             // The caller may have been cancelled.
             let _ = done.send(result);
         });
         self.submit(|state, _| {
-            state.check(subject.clone(), verb)?;
-            let write = change(state).map_err(|what| failure(subject.clone(), verb, what))?;
-            Ok((write, done))
+            state.check()?;
+            Ok((change(state).map_err(io::Error::other)?, done))
         })?;
-        match result.await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(failure(subject, verb, error)),
-            Err(_) => Err(failure(subject, verb, "the log's thread has ended")),
-        }
+        let ended = |_| io::Error::other("the log's thread has ended");
+        result.await.map_err(ended)?
     }
 
     /// Returns the existing entries in this range, up to `bytes_max` bytes but at least one entry.
-    fn entries(&self, indices: Range<u64>, bytes_max: usize) -> Outcome<C, Vec<C::Entry>> {
+    fn entries(&self, indices: Range<u64>, bytes_max: usize) -> io::Result<Vec<C::Entry>> {
         let (on_disk, newest) = {
             let state = self.lock();
-            state.check(ErrorSubject::Logs, ErrorVerb::Read)?;
+            state.check()?;
             let indices = state.existing(indices);
             let first = state.contents.tail.first();
             let on_disk = indices.start..indices.end.min(first);
@@ -375,7 +339,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         };
         let damaged = |index, what: &dyn fmt::Display| {
             let why = self.lock().on_damaged(index, what);
-            failure(ErrorSubject::LogIndex(index), ErrorVerb::Read, why)
+            io::Error::other(why)
         };
         let mut sealed = Vec::new();
         if !on_disk.is_empty() {
@@ -403,12 +367,11 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     }
 }
 
-impl<C: RaftTypeConfig> State<C> {
-    fn check(&self, subject: ErrorSubject<C::NodeId>, verb: ErrorVerb) -> Outcome<C, ()> {
-        match self.failed.get() {
-            None => Ok(()),
-            Some(why) => Err(failure(subject, verb, why)),
-        }
+impl<C: StandardTypes> State<C> {
+    fn check(&self) -> io::Result<()> {
+        self.failed
+            .get()
+            .map_or(Ok(()), |why| Err(io::Error::other(why)))
     }
 
     /// Stops the log because an entry cannot be read back, and returns the message.
@@ -429,7 +392,7 @@ impl<C: RaftTypeConfig> State<C> {
     }
 
     /// Returns the ID of the entry at `index`, if it exists or is the last purged entry.
-    fn id_at(&self, index: u64, db: &Db) -> Result<Option<LogId<C::NodeId>>, String> {
+    fn id_at(&self, index: u64, db: &Db) -> Result<Option<LogIdOf<C>>, String> {
         let purged = &self.contents.purged;
         if index < next(purged) {
             return Ok(purged.clone().filter(|purged| purged.index == index));
@@ -447,25 +410,11 @@ impl<C: RaftTypeConfig> State<C> {
         let entry = entry
             .transpose()
             .map_err(|error| self.on_damaged(index, error))?;
-        Ok(entry.map(|entry| entry.get_log_id().clone()))
-    }
-
-    /// Returns the ID of the entry before `index`, or the last purged ID if that entry is purged.
-    fn id_before(&self, index: u64, db: &Db) -> Result<Option<LogId<C::NodeId>>, String> {
-        let purged = &self.contents.purged;
-        let Some(before) = index.checked_sub(1) else {
-            return Ok(None);
-        };
-        if before < next(purged) {
-            return Ok(purged.clone());
-        }
-        let id = self.id_at(before, db)?;
-        id.map(Some)
-            .ok_or_else(|| format!("there is no entry {before}"))
+        Ok(entry.map(|entry| entry.log_id()))
     }
 }
 
-impl<C: RaftTypeConfig> WriteObserver for Mutex<State<C>> {
+impl<C: StandardTypes> WriteObserver for Mutex<State<C>> {
     fn on_written(&self, number: u64) {
         lock(self).contents.tail.on_durable(number);
     }
@@ -477,8 +426,13 @@ impl<C: RaftTypeConfig> WriteObserver for Mutex<State<C>> {
             .set(format!("{} cannot be written: {why}", state.name));
     }
 
-    fn take_deferred(&self) -> Option<Write> {
-        lock(self).deferred.take()
+    fn take_deferred(&self, number: u64) -> Option<Write> {
+        Some(
+            lock(self)
+                .deferred
+                .take_if(|(after, _)| *after <= number)?
+                .1,
+        )
     }
 
     fn live_bytes(&self) -> u64 {
@@ -491,19 +445,11 @@ fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Returns the index after `id`, or 0 for `None`.
-fn next<N: openraft::NodeId>(id: &Option<LogId<N>>) -> u64 {
+fn next<L: RaftCommittedLeaderId>(id: &Option<LogId<L>>) -> u64 {
     id.as_ref().map_or(0, |id| id.index + 1)
 }
 
-fn failure<N: openraft::NodeId>(
-    subject: ErrorSubject<N>,
-    verb: ErrorVerb,
-    what: impl ToString,
-) -> StorageError<N> {
-    StorageIOError::new(subject, verb, AnyError::error(what.to_string())).into()
-}
-
-impl<C: RaftTypeConfig> Clone for RedbLog<C> {
+impl<C: StandardTypes> Clone for RedbLog<C> {
     fn clone(&self) -> Self {
         RedbLog {
             shared: self.shared.clone(),
@@ -512,7 +458,7 @@ impl<C: RaftTypeConfig> Clone for RedbLog<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Debug for RedbLog<C> {
+impl<C: StandardTypes> Debug for RedbLog<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.lock();
         f.debug_struct("RedbLog")

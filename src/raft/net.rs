@@ -3,16 +3,13 @@
 //! HELLO carries each side's cluster, node ID and message version, and a mismatch is refused before
 //! any request is sent.
 
-mod budget;
 mod client;
-mod commit;
 mod confirm;
 mod connection;
 mod failure;
 mod health;
 mod initialize;
 mod inquiry;
-mod late_votes;
 mod leadership_transfer;
 mod link;
 mod outage;
@@ -24,15 +21,16 @@ mod shared_settings;
 mod snapshot;
 mod votes;
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::marker::PhantomData;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::{BasicNode, LogId, Raft, RaftNetworkFactory, RaftTypeConfig};
-use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
+use openraft::RaftNetworkFactory;
+use openraft::type_config::alias::LogIdOf;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use self::client::RaftPeer;
@@ -40,7 +38,6 @@ pub(crate) use self::connection::LINK_CALLS_MAX;
 use self::connection::Target;
 pub use self::health::{ClassHealth, PeerHealth};
 pub use self::inquiry::Contact;
-use self::late_votes::VoteTally;
 pub use self::link::{Errand, Link};
 use self::peer::Peer;
 use self::quorum::Quorum;
@@ -50,9 +47,10 @@ use super::gate::{Gate, IDENTIFY_FEATURE};
 use super::identify::Identifier;
 use super::keys::NodeKeys;
 use super::latency::Latency;
-use super::log::{LogHandle, RecentEntries, RedbLog, Unflushed};
+use super::log::{LogHandle, RedbLog};
+use super::monitor::Monitor;
 use super::server::Follower;
-use super::wire::{AHEAD_FEATURE, Header, SCHEMA_FEATURE, wire_version};
+use super::wire::{AHEAD_FEATURE, Header, SCHEMA_FEATURE, V2_FEATURE, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_proto::crypto::PeerKey;
@@ -62,6 +60,7 @@ use aqueduct_rpc::msg::{
 };
 
 use super::settings::{Program, Settings};
+use crate::types::{NetTypes, NodeAddr, RaftOf};
 
 /// The initial backoff between connection attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -73,29 +72,19 @@ fn backoff_max(profile: &RaftProfile) -> Duration {
     profile.heartbeat.clamp(BACKOFF_MIN, BACKOFF_MAX)
 }
 
-/// A node record that provides a network address. Implement it for a custom node type.
-pub trait NodeAddr {
-    /// Returns the host and port in a form that `ToSocketAddrs` accepts, such as
-    /// `"n1.example:7001"` or `"[::1]:7001"`.
-    fn addr(&self) -> Cow<'_, str>;
-}
-
-impl NodeAddr for BasicNode {
-    fn addr(&self) -> Cow<'_, str> {
-        Cow::Borrowed(&self.addr)
-    }
-}
+/// The lowest limit on the size of one append.
+const APPEND_BYTES_MIN: usize = 64 << 10;
 
 /// A builder for a [`RaftNet`].
-pub struct RaftNetBuilder<C: RaftTypeConfig> {
+pub struct RaftNetBuilder<C: NetTypes> {
     endpoint: Endpoint,
     me: PeerIdentity,
     settings: Settings,
     log: Option<Arc<dyn LogHandle>>,
-    recent: Option<RecentEntries<C>>,
+    types: PhantomData<C>,
 }
 
-impl<C: RaftTypeConfig> fmt::Debug for RaftNetBuilder<C> {
+impl<C: NetTypes> fmt::Debug for RaftNetBuilder<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RaftNetBuilder")
             .field("me", &self.me)
@@ -104,12 +93,11 @@ impl<C: RaftTypeConfig> fmt::Debug for RaftNetBuilder<C> {
     }
 }
 
-impl<C: RaftTypeConfig> RaftNetBuilder<C> {
+impl<C: NetTypes> RaftNetBuilder<C> {
     /// Connects the network to the log that the same Raft uses. Do this on every node.
     ///
     /// Nodes then remember each other's data directories, and refuse a node that returns with
-    /// missing, older or foreign data; see [`RaftNet::refused`]. A leader also replicates entries
-    /// while its own disk writes them, and keeps several appends in flight on a long path. Build
+    /// missing, older or foreign data; see [`RaftNet::refused`]. Build
     /// only one network for each opened log.
     ///
     /// Each log has a random *directory ID*, and a history of its last 16 starts and their
@@ -128,7 +116,6 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
     /// that lacks what it has applied.
     pub fn log(mut self, log: &RedbLog<C>) -> Self {
         self.log = Some(log.weak_handle());
-        self.recent = Some(RecentEntries::of(log));
         self
     }
 
@@ -150,11 +137,8 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 
     /// Sets the maximum total size in bytes of the entries in one append. A single entry may exceed
     /// it. The default is 1 MiB, and the minimum is 64 KiB.
-    ///
-    /// The limit in use halves after a call that misses its deadline, and grows back after
-    /// successes.
     pub fn append_bytes_max(mut self, bytes: usize) -> Self {
-        self.settings.append_bytes_max = bytes;
+        self.settings.append_bytes_max = bytes.max(APPEND_BYTES_MIN);
         self
     }
 
@@ -231,7 +215,6 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         if let Some(log) = &self.log {
             log.report_commits(latency.clone());
         }
-        let unflushed = self.log.as_ref().map(|log| log.overlap_writes());
         let log_failure = self.log.as_ref().map(|log| log.disk_failure());
         let follower = Arc::new(Follower::new(self.log.clone()));
         let gate = self
@@ -243,13 +226,10 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
         let (header, timeout) = (header::<C>(&self.settings), self.settings.election_max * 2);
         let shared = Shared {
             identifier: gate.map(|gate| Arc::new(Identifier::new(gate, header, clock, timeout))),
-            unflushed,
             follower,
-            recent: self.recent,
             log_failure: log_failure.unwrap_or_default(),
             latency,
-            raft: Mutex::default(),
-            tally: Mutex::new(None),
+            has_stopped: watch::Sender::new(false),
             addresses: Mutex::new(BTreeMap::new()),
             awaited: Mutex::default(),
             guard: Mutex::new(QuorumGuard::new(self.settings.election_max)),
@@ -275,19 +255,20 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 ///
 /// ```no_run
 /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_raft as raft}; }
-/// use aqueduct::raft::{PeerIdentity, RaftNet, RaftProfile, RaftServer, RedbLog, elections};
+/// use aqueduct::raft::{NetTypes, PeerIdentity, RaftNet, RaftProfile, RaftServer, RedbLog, elections};
 /// use aqueduct::tokio::Endpoint;
 /// use openraft::{BasicNode, Raft, SnapshotPolicy, storage::RaftStateMachine};
-/// use std::{collections::BTreeMap, error::Error, io::Cursor, sync::Arc};
-///
-/// openraft::declare_raft_types!(pub Types: D = String, R = String, NodeId = u64, Node = BasicNode);
+/// use std::{collections::BTreeMap, error::Error, sync::Arc};
 ///
 /// /// Starts a node, which serves its peers until the `RaftServer` is dropped.
-/// async fn start(
+/// ///
+/// /// `Types` comes from `openraft::declare_raft_types!`, and names its state machine with
+/// /// `impl NetTypes for Types { type Machine = MyMachine; }`.
+/// async fn start<Types: NetTypes<NodeId = u64, Node = BasicNode>>(
 ///     id: u64,
 ///     members: BTreeMap<u64, BasicNode>,
-///     mut machine: impl RaftStateMachine<Types>,
-/// ) -> Result<(Raft<Types>, RaftServer), Box<dyn Error>> {
+///     mut machine: Types::Machine,
+/// ) -> Result<(Raft<Types, Types::Machine>, RaftServer), Box<dyn Error>> {
 ///     let me = PeerIdentity::of(0xA9, &id)?; // the cluster ID and the node ID
 ///     let profile = RaftProfile::lan();
 ///     let endpoint = Endpoint::bind("0.0.0.0:7001").await?;
@@ -296,7 +277,7 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 ///     let mut log = RedbLog::<Types>::open("log.redb", &me)?;
 ///     log.reconcile(machine.applied_state().await?.0).await?;
 ///     let net = RaftNet::<Types>::builder(endpoint, me).log(&log).profile(&profile).build()?;
-///     let mut config = profile.config("orders")?;
+///     let mut config = profile.growing_config("orders")?;
 ///     config.snapshot_policy = SnapshotPolicy::Never;
 ///     let raft = Raft::new(id, Arc::new(config), net.clone(), log, machine).await?;
 ///     let server = net.serve(listener, raft.clone());
@@ -323,25 +304,23 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 /// A peer with the wrong cluster, node ID or message version is refused. To serve your own calls on
 /// the same listener, use [`RaftNet::service`] and [`RaftNet::hello`].
 ///
-/// openraft logs three lines for each failed append. Filter the `tracing` targets
-/// `openraft::replication` and `openraft::engine::handler::replication_handler`, because this type
-/// logs the start and the end of each outage.
+/// openraft logs warnings for each failed call. Filter the `tracing` targets `openraft::replication` and
+/// `openraft::engine::handler::replication_handler`, because this type logs the start and the end of
+/// each outage.
 ///
 /// # Replication
 ///
-/// openraft 0.9 sends a follower one append at a time. With [`RaftNetBuilder::log`] and an RTT of
-/// at least 5 ms, the leader also sends new entries while earlier ones are in flight, so a write
-/// takes about one round trip. The follower restores their order, and stores those that have queued
-/// up with one `fsync`. One large entry may take up to a minute while heartbeats continue.
+/// With an RTT of at least 5 ms, the leader sends new entries while earlier ones are in flight, so a
+/// write takes about one round trip. Heartbeats continue however long an append takes.
 ///
 /// # Snapshots
 ///
-/// A snapshot is one checksummed stream, with no time limit while it progresses. Replace openraft's
-/// default `SnapshotData`, because with it a follower that is killed while it installs a snapshot
-/// cannot start again. Your state machine must follow these rules:
+/// A snapshot is one checksummed stream, with no time limit while it progresses. Do not keep it only in
+/// memory, or a node that has purged its log cannot start again. Your state machine
+/// must follow these rules:
 ///
-/// * **Make the snapshot durable in `SnapshotData`'s `shutdown`**, and find it at the next start.
-///   openraft purges the log before it installs the snapshot.
+/// * Verify and store the snapshot in `SnapshotData`'s `shutdown`. An error there only makes the leader
+///   try again, while one in `install_snapshot` stops the node.
 /// * Delete an incomplete file when `SnapshotData` is dropped.
 /// * Keep the entries that are written during a transfer, or the follower will need another
 ///   snapshot. Preferably set `max_in_snapshot_log_to_keep` to `u64::MAX`, and purge with
@@ -349,34 +328,26 @@ impl<C: RaftTypeConfig> RaftNetBuilder<C> {
 ///
 /// # Errors reported to openraft
 ///
-/// A call's deadline is `soft_ttl`: three quarters of the heartbeat interval for appends, and of
-/// the minimum election timeout for votes. The request itself continues, and its late response is
-/// used.
+/// A call outlives openraft's deadline for as long as packets arrive from the peer.
 ///
 /// | Situation | Reported as | Action |
 /// |---|---|---|
 /// | Resolution or the handshake fails | `Unreachable` | Back off |
 /// | The connection breaks during a call | `Network`, then `Unreachable` | Reconnect at once |
-/// | No response, but the peer is alive | `Timeout` | Reconnect after three waits of 10 s |
-/// | Total silence | `Unreachable` | Reconnect; for heartbeats, after an election timeout |
-/// | Slow entries, but a heartbeat is answered | `PartialSuccess` | A retry joins the transfer |
-/// | Slow entries, and only pings are answered | `Timeout` | Keep sending |
-/// | Heartbeats pass, but no entry data does | `Unreachable` | Reconnect the log connection |
-/// | The log changed while openraft read it | `Network` | Send nothing |
+/// | No response to a vote or a heartbeat for 10 s, or to entries for 60 s and 0.5 s per kB | `Timeout` | Reconnect after three |
+/// | Silence for an election timeout, and 2 s per MB in flight | `Unreachable` | Reconnect |
 /// | Appends arrived out of order | `Network` | Send them again |
-/// | The end of the follower's log is still unknown | `Network` | Ask again |
-/// | Entries exceed the byte limit | `PayloadTooLarge` | A single entry is always sent |
 /// | The peer is refused, or has lost entries | `Unreachable` | Set [`PeerHealth::problem`] |
 /// | The peer's Raft has stopped | `Unreachable` | Count it in [`PeerHealth::faults`] |
 /// | The peer cannot store a snapshot | `Network`, after a pause | Set [`PeerHealth::problem`] |
 /// | A snapshot is cancelled | `Closed` | The receiver discards it |
 /// | A snapshot stalls for `max(soft_ttl, 10 s)` | `Timeout` | |
 /// | This leader has no quorum | `Unreachable` | Send nothing |
-pub struct RaftNet<C: RaftTypeConfig> {
+pub struct RaftNet<C: NetTypes> {
     shared: Arc<Shared<C>>,
 }
 
-pub(super) struct Shared<C: RaftTypeConfig> {
+pub(super) struct Shared<C: NetTypes> {
     endpoint: Endpoint,
     pub(super) me: PeerIdentity,
     id: C::NodeId,
@@ -393,23 +364,17 @@ pub(super) struct Shared<C: RaftTypeConfig> {
     /// Checks each peer's data directory against this node's records. It is `Some` if the network
     /// was built with a log.
     identifier: Option<Arc<Identifier>>,
-    /// Tracks the appends that are not on disk yet. It is `Some` if the network was built with a
-    /// log.
-    unflushed: Option<Unflushed>,
-    /// The entries to send ahead. It is `Some` if the network was built with a log.
-    recent: Option<RecentEntries<C>>,
     log_failure: DiskFailure,
     follower: Arc<Follower>,
     latency: Arc<Latency>,
-    /// Weak, because Raft owns the network.
-    raft: Mutex<Weak<Raft<C>>>,
-    tally: Mutex<Option<VoteTally<C>>>,
+    /// Whether the Raft that this network serves has stopped.
+    has_stopped: watch::Sender<bool>,
 }
 
-fn header<C: RaftTypeConfig>(settings: &Settings) -> Header {
+fn header<C: NetTypes>(settings: &Settings) -> Header {
     Header {
         group: settings.group,
-        wire: wire_version::<C::NodeId>(),
+        wire: wire_version::<C::LeaderId>(),
     }
 }
 
@@ -426,7 +391,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<C: RaftTypeConfig> RaftNet<C> {
+impl<C: NetTypes> RaftNet<C> {
     /// Returns a builder for the network of node `me`. The endpoint may be shared with other users.
     pub fn builder(endpoint: Endpoint, me: PeerIdentity) -> RaftNetBuilder<C> {
         let mut seed = [0; 8];
@@ -453,7 +418,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
                 program: None,
             },
             log: None,
-            recent: None,
+            types: PhantomData,
         }
     }
 
@@ -469,18 +434,17 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// with other services.
     ///
     /// # Panics
-    /// If the network has a [log](RaftNetBuilder::log) and this is called outside a tokio runtime.
-    pub fn service(&self, raft: Raft<C>) -> RaftService<C> {
-        *lock(&self.shared.quorum) = Some(Quorum::of(&raft));
-        let protection = self.shared.identifier.clone().map(|identifier| {
-            let metrics = raft.data_metrics();
-            let since_quorum = move || {
-                metrics
-                    .borrow()
-                    .millis_since_quorum_ack
-                    .map(Duration::from_millis)
-            };
-            identifier.watch_quorum(Box::new(since_quorum));
+    /// If called outside a tokio runtime.
+    pub fn service(&self, raft: RaftOf<C>) -> RaftService<C> {
+        let (shared, monitor) = (&self.shared, Monitor::of(&raft));
+        *lock(&shared.quorum) = Some(Quorum::new(monitor.clone()));
+        let (stopped, has_stopped) = (monitor.stopped(), shared.has_stopped.clone());
+        tokio::spawn(async move {
+            stopped.await;
+            has_stopped.send_replace(true);
+        });
+        let protection = shared.identifier.clone().map(|identifier| {
+            identifier.watch_quorum(Box::new(move || monitor.since_quorum()));
             let mut task = JoinSet::new();
             task.spawn(protection::supervise(
                 self.clone(),
@@ -489,8 +453,6 @@ impl<C: RaftTypeConfig> RaftNet<C> {
             ));
             (identifier, task)
         });
-        let (raft, shared) = (Arc::new(raft), &self.shared);
-        *lock(&shared.raft) = Arc::downgrade(&raft);
         RaftService::new(
             shared.settings.clone(),
             shared.latency.clone(),
@@ -504,10 +466,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     ///
     /// # Panics
     /// If called outside a tokio runtime.
-    pub fn serve(&self, listener: Listener, raft: Raft<C>) -> RaftServer
-    where
-        C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
-    {
+    pub fn serve(&self, listener: Listener, raft: RaftOf<C>) -> RaftServer {
         RaftServer::start(
             listener,
             self.hello(),
@@ -540,10 +499,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     /// kind of cause is logged once as a warning. Only the latest sample of each disk and path
     /// counts, up to 5 s, so one fast write ends the extension.
     ///
-    /// openraft's own deadlines are fixed, so the network lets requests outlive them, and uses late
-    /// votes and responses. This needs `elections` on every node. `Raft::ensure_linearizable` still
-    /// fails unless a quorum responds within one heartbeat interval, so read with
-    /// [`RaftNet::read_batcher`].
+    /// This needs a [`RaftProfile::growing_config`] on every node.
     pub fn timeout_extension(&self) -> Duration {
         self.shared.latency.quorum_extension()
     }
@@ -577,15 +533,18 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Shared<C> {
+impl<C: NetTypes> Shared<C> {
     fn hello(&self) -> Hello {
         let schema = self.settings.program.as_ref().map_or(0, |_| SCHEMA_FEATURE);
         Hello {
-            features: AHEAD_FEATURE | schema | self.gate().map_or(0, |_| IDENTIFY_FEATURE),
+            features: AHEAD_FEATURE
+                | V2_FEATURE
+                | schema
+                | self.gate().map_or(0, |_| IDENTIFY_FEATURE),
             cluster: self.me.cluster,
             node: self.me.node.clone(),
             incarnation: self.settings.seed,
-            wire: wire_version::<C::NodeId>(),
+            wire: wire_version::<C::LeaderId>(),
             service: service(&self.settings.shared_settings),
             ..Hello::default()
         }
@@ -595,8 +554,8 @@ impl<C: RaftTypeConfig> Shared<C> {
         header::<C>(&self.settings)
     }
 
-    fn matched(&self, id: &C::NodeId) -> Option<LogId<C::NodeId>> {
-        lock(&self.quorum).as_ref()?.matched(id)
+    fn matched(&self, id: &C::NodeId) -> Option<LogIdOf<C>> {
+        lock(&self.quorum).as_ref()?.monitor.matched(id)
     }
 
     /// Returns whether the quorum guard lets this node send as a leader.
@@ -625,12 +584,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             node.map_or_else(|_| vec![0xff; 64].into(), |it| it.node),
         );
         let seed = self.settings.seed ^ u64::from(crc32c::crc32c(&target.hello.expect_node));
-        let peer = Peer::new(
-            target,
-            self.latency.clone(),
-            seed,
-            self.settings.append_bytes_max,
-        );
+        let peer = Peer::new(target, self.latency.clone(), seed);
         let peer = Arc::new(peer);
         peers.insert(id.clone(), peer.clone());
         peer
@@ -661,7 +615,7 @@ impl<C: RaftTypeConfig> Shared<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Clone for RaftNet<C> {
+impl<C: NetTypes> Clone for RaftNet<C> {
     fn clone(&self) -> Self {
         RaftNet {
             shared: self.shared.clone(),
@@ -669,7 +623,7 @@ impl<C: RaftTypeConfig> Clone for RaftNet<C> {
     }
 }
 
-impl<C: RaftTypeConfig> fmt::Debug for RaftNet<C> {
+impl<C: NetTypes> fmt::Debug for RaftNet<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RaftNet")
             .field("me", &self.shared.me)
@@ -678,12 +632,7 @@ impl<C: RaftTypeConfig> fmt::Debug for RaftNet<C> {
     }
 }
 
-impl<C> RaftNetworkFactory<C> for RaftNet<C>
-where
-    C: RaftTypeConfig,
-    C::Node: NodeAddr,
-    C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
-{
+impl<C: NetTypes> RaftNetworkFactory<C> for RaftNet<C> {
     type Network = RaftPeer<C>;
 
     /// Does no I/O, because the connections are shared and open on demand.

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use openraft::{Config, ConfigError};
 
+use crate::lease;
+
 /// The lower bound for a heartbeat interval derived from measurements. Below it, scheduling delays
 /// look like failures.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(50);
@@ -14,9 +16,6 @@ const INSTALL_MIN: Duration = Duration::from_secs(10);
 
 /// The shortest timeouts of a cluster. [`RaftNet`](super::RaftNet) extends them when one RTT plus
 /// an `fsync` exceeds the heartbeat interval.
-///
-/// By default, openraft starts an election after `election_max` plus a random time
-/// between `election_min` and `election_max`, checked every 1.5 heartbeats.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_raft as raft; }
@@ -36,9 +35,6 @@ const INSTALL_MIN: Duration = Duration::from_secs(10);
 /// Nodes may have different profiles and extensions, or not adapt at all. Timeouts decide only when
 /// a node campaigns or stops waiting:
 ///
-/// * A voter stores its vote before it responds, and never votes differently for that leader ID. A
-///   late vote is therefore as valid as a prompt one. It counts only while the candidate's own vote
-///   is unchanged, and so its log and membership are too.
 /// * The leader lease only makes followers refuse votes. A node with a shorter one may cause a
 ///   needless election, but the winner still needs a quorum and an up-to-date log. `hand_over` ends
 ///   that lease early, and starts an ordinary election.
@@ -48,13 +44,10 @@ const INSTALL_MIN: Duration = Duration::from_secs(10);
 /// * The key-value store renews its leases only after such a read. A later leader is therefore
 ///   elected after the holder sent its request, and restarts the whole TTL, while the holder counts
 ///   from sending.
-///
-/// Do not build a read lease on openraft's `millis_since_quorum_ack`. It dates a late response by
-/// the call that reported it, so the response may be older than it appears.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct RaftProfile {
-    /// The heartbeat interval and `AppendEntries` deadline.
+    /// The heartbeat interval.
     pub heartbeat: Duration,
     /// The minimum election timeout.
     pub election_min: Duration,
@@ -106,7 +99,8 @@ impl RaftProfile {
         }
     }
 
-    /// Returns the openraft configuration for a cluster with this name.
+    /// Returns the openraft configuration for a cluster with this name, with fixed timeouts. Its
+    /// leader refuses writes if a quorum takes about half of `election_max` to respond.
     ///
     /// # Errors
     /// An openraft configuration error if the timeouts are inconsistent.
@@ -118,9 +112,26 @@ impl RaftProfile {
             election_timeout_max: millis(self.election_max),
             install_snapshot_timeout: millis(self.install),
             max_payload_entries: self.payload_entries,
+            // A restarted leader would depose its successor.
+            enable_leader_restore: Some(false),
             ..Config::default()
         };
         config.validate()
+    }
+
+    /// Returns an openraft configuration whose timeouts grow on slow disks and long paths. Every node
+    /// must run [`elections`](crate::elections), because no other timer starts one.
+    ///
+    /// It disables openraft's leader lease by adding an hour to `election_timeout_max`. So read with
+    /// [`RaftNet::read_batcher`](crate::RaftNet::read_batcher), and never with `ReadPolicy::LeaseRead`.
+    ///
+    /// # Errors
+    /// As [`RaftProfile::config`].
+    pub fn growing_config(&self, cluster_name: &str) -> Result<Config, ConfigError> {
+        let mut config = self.config(cluster_name)?;
+        config.election_timeout_max = millis(self.election_max.saturating_add(lease::UNUSED));
+        config.enable_elect = false;
+        Ok(config)
     }
 }
 

@@ -8,23 +8,26 @@
 use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use openraft::error::{CheckIsLeaderError, Fatal, RaftError};
-use openraft::{LogId, LogIdOptionExt, Raft, RaftTypeConfig};
+use openraft::errors::{Fatal, LinearizableReadError, RaftError};
+use openraft::storage::RaftStateMachine;
+use openraft::type_config::alias::LogIdOf;
+use openraft::{LinearizerOption, LogIdOptionExt, Raft};
 use tokio::sync::oneshot;
+
+use crate::lease::lease_of;
+use crate::monitor::Monitor;
+use crate::types::StandardTypes;
 
 /// An error from a linearizable read: this node is not the leader, no quorum responds, or its Raft
 /// has stopped.
-pub type ReadError<C> = RaftError<
-    <C as RaftTypeConfig>::NodeId,
-    CheckIsLeaderError<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>,
->;
+pub type ReadError<C> = RaftError<C, LinearizableReadError<C>>;
 
-pub(crate) type Confirmed<C> = Result<Option<LogId<<C as RaftTypeConfig>::NodeId>>, ReadError<C>>;
+pub(crate) type Confirmed<C> = Result<Option<LogIdOf<C>>, ReadError<C>>;
 
 /// A function that confirms this node's leadership once per call.
-type Confirm<C> =
-    Arc<dyn Fn(Raft<C>) -> Pin<Box<dyn Future<Output = Confirmed<C>> + Send>> + Send + Sync>;
+type Confirm<C> = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Confirmed<C>> + Send>> + Send + Sync>;
 
 /// A batcher that confirms leadership once for many concurrent reads. Clones share the
 /// confirmations.
@@ -32,26 +35,33 @@ type Confirm<C> =
 /// A leader serves a read after [`ReadBatcher::linearizable`] returns. A follower obtains the
 /// result of [`ReadBatcher::read_log_id`] from the leader, waits until it has applied that entry,
 /// and then reads its own state.
-pub struct ReadBatcher<C: RaftTypeConfig> {
-    raft: Raft<C>,
+pub struct ReadBatcher<C: StandardTypes> {
+    monitor: Monitor<C>,
     confirm: Confirm<C>,
     rounds: Arc<Rounds<Confirmed<C>>>,
 }
 
-impl<C: RaftTypeConfig> ReadBatcher<C> {
-    /// Creates a batcher for this node, whose reads fail unless a quorum responds within one
-    /// heartbeat interval. [`RaftNet::read_batcher`](crate::RaftNet::read_batcher) has no such
-    /// limit.
-    pub fn new(raft: Raft<C>) -> Self {
-        let confirm: Confirm<C> = Arc::new(|raft| {
-            Box::pin(async move { raft.get_read_log_id().await.map(|(read, _)| read) })
+impl<C: StandardTypes> ReadBatcher<C> {
+    /// Creates a batcher for this node, whose reads fail unless a quorum responds within the maximum
+    /// election timeout. [`RaftNet::read_batcher`](crate::RaftNet::read_batcher) has no such limit.
+    ///
+    /// # Panics
+    /// If called outside a tokio runtime.
+    pub fn new(raft: Raft<C, impl RaftStateMachine<C>>) -> Self {
+        let (monitor, limit) = (Monitor::of(&raft), lease_of(raft.config()));
+        let confirm: Confirm<C> = Arc::new(move || {
+            let raft = raft.clone();
+            let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(limit);
+            Box::pin(
+                async move { Ok(Some(raft.get_read_log_id(option).await?.0.log_id().clone())) },
+            )
         });
-        ReadBatcher::with_confirmation(raft, confirm)
+        ReadBatcher::with_confirmation(monitor, confirm)
     }
 
-    pub(crate) fn with_confirmation(raft: Raft<C>, confirm: Confirm<C>) -> Self {
+    pub(crate) fn with_confirmation(monitor: Monitor<C>, confirm: Confirm<C>) -> Self {
         ReadBatcher {
-            raft,
+            monitor,
             confirm,
             rounds: Arc::default(),
         }
@@ -66,8 +76,8 @@ impl<C: RaftTypeConfig> ReadBatcher<C> {
     /// # Cancel safety
     /// Cancelling does not affect other readers.
     pub async fn read_log_id(&self) -> Confirmed<C> {
-        let (raft, confirm) = (self.raft.clone(), self.confirm.clone());
-        let confirm = move || confirm(raft.clone());
+        let confirm = self.confirm.clone();
+        let confirm = move || confirm();
         let stopped = || Err(RaftError::Fatal(Fatal::Stopped));
         self.rounds.join(confirm).await.unwrap_or_else(stopped)
     }
@@ -81,32 +91,25 @@ impl<C: RaftTypeConfig> ReadBatcher<C> {
     /// # Cancel safety
     /// As [`ReadBatcher::read_log_id`].
     pub async fn linearizable(&self) -> Result<(), ReadError<C>> {
-        let read = self.read_log_id().await?;
-        let index = read.index();
-        // Usually the entry is already applied. Check first, because waiting clones all metrics.
-        if self.raft.metrics().borrow().last_applied.index() >= index {
-            return Ok(());
-        }
-        let applied = self.raft.wait(None);
-        let applied = applied.applied_index_at_least(index, "a linearizable read");
-        applied
-            .await
-            .map_err(|_| RaftError::Fatal(Fatal::Stopped))?;
-        Ok(())
+        let index = self.read_log_id().await?.index();
+        let applied = self
+            .monitor
+            .until_data(|it| it.last_applied.index() >= index);
+        applied.await.ok_or(RaftError::Fatal(Fatal::Stopped))
     }
 }
 
-impl<C: RaftTypeConfig> Clone for ReadBatcher<C> {
+impl<C: StandardTypes> Clone for ReadBatcher<C> {
     fn clone(&self) -> Self {
         ReadBatcher {
-            raft: self.raft.clone(),
+            monitor: self.monitor.clone(),
             confirm: self.confirm.clone(),
             rounds: self.rounds.clone(),
         }
     }
 }
 
-impl<C: RaftTypeConfig> fmt::Debug for ReadBatcher<C> {
+impl<C: StandardTypes> fmt::Debug for ReadBatcher<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ReadBatcher").finish_non_exhaustive()
     }

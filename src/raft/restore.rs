@@ -12,7 +12,7 @@ use std::path::Path;
 
 use aqueduct_net::system_clock;
 use openraft::storage::RaftLogStorage;
-use openraft::{BasicNode, CommittedLeaderId, LogId, Membership, StoredMembership, Vote};
+use openraft::{BasicNode, Vote};
 
 pub use self::error::RestoreError;
 pub use self::probe::{Probe, probe};
@@ -20,6 +20,7 @@ pub use self::survivors::Survivor;
 use self::survivors::check_needed;
 use crate::backup::{Draft, Magic};
 use crate::durable::{create_directory, sync_name};
+use crate::leader_mode::{Membership, StoredMembership, log_id};
 use crate::local::BasicTypes;
 use crate::log::RedbLog;
 use crate::private::private_file;
@@ -90,7 +91,7 @@ pub trait Restorable: Sized {
     fn create(
         &self,
         content: Self::Content,
-        members: StoredMembership<u64, BasicNode>,
+        members: StoredMembership,
     ) -> impl Future<Output = Restoring<Self, (Self::Summary, RedbLog<Self::Types>)>>;
 }
 
@@ -254,12 +255,9 @@ async fn install<R: Restorable>(
     check_member(id, &members)?;
     let at = successor(source.last).ok_or_else(|| io::Error::other("the revision is out of range"));
     let (term, index) = at?;
-    let last = LogId::new(CommittedLeaderId::new(term, id), index);
+    let last = log_id(term, id, index);
     let nodes = members.iter().map(|(id, at)| (*id, BasicNode::new(at)));
-    let voters = Membership::new(
-        vec![members.keys().copied().collect()],
-        BTreeMap::from_iter(nodes),
-    );
+    let voters = Membership::from(BTreeMap::from_iter(nodes));
 
     let marker = directory.join(UNFINISHED);
     create_directory(directory)?;
@@ -270,9 +268,8 @@ async fn install<R: Restorable>(
 
     let voters = StoredMembership::new(Some(last), voters);
     let (summary, mut log) = node.create(content, voters).await?;
-    log.reconcile(Some(last)).await.map_err(io::Error::other)?;
-    let voted = log.save_vote(&Vote::new(term, id)).await;
-    voted.map_err(io::Error::other)?;
+    log.reconcile(Some(last)).await?;
+    log.save_vote(&Vote::new(term, id)).await?;
     log.supersede(source.founding_id).await?;
     let disk = log.disk_failure();
     drop(log);

@@ -1,6 +1,5 @@
 //! [`RaftService`] and [`RaftServer`]: pass requests from other nodes to this node's Raft.
 
-mod ahead;
 mod follower;
 mod group;
 mod receive;
@@ -10,18 +9,15 @@ use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use aqueduct_net::tokio::Listener;
-use aqueduct_rpc::internal::decode_accepted;
+use aqueduct_rpc::internal::{decode_accepted, reserve_for_nodes};
 use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
 use aqueduct_rpc::msg::{Codec, Hello, Postcard, RpcError, ServerConfig, Status, code};
 use bytes::Bytes;
-use openraft::error::{InstallSnapshotError, RaftError};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
-};
-use openraft::{LogId, Raft, RaftLogId, RaftTypeConfig, Vote};
+use openraft::entry::RaftEntry;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::type_config::alias::LogIdOf;
+use openraft::vote::RaftLeaderId;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::task::JoinHandle;
 
 pub(crate) use self::follower::Follower;
@@ -31,12 +27,15 @@ use super::elections::handle_pre_vote;
 use super::history::EncodedId;
 use super::large_requests::LargeRequests;
 use super::latency::{Latency, Source};
+use super::lease::handle_vote;
 use super::settings::Settings;
 use super::wire::has_inconsistent_entries;
 use super::wire::{
-    APPEND, APPEND_AHEAD, CAMPAIGN, Fault, FaultKind, Header, IDENTIFY, INSTALL_CHUNK, PRE_VOTE,
-    REMOVAL, RESERVE, SCHEMA, SNAPSHOT, VOTE, encode_response, wire_version,
+    APPEND, APPEND_AHEAD, AppendResponse, Ballot, CAMPAIGN, Fault, FaultKind, Header, IDENTIFY,
+    PRE_VOTE, RELEASED_VOTE, REMOVAL, RESERVE, SCHEMA, SNAPSHOT, VOTE, encode_response,
+    wire_version,
 };
+use crate::types::{NetTypes, RaftOf};
 
 /// The limit on concurrent requests larger than 64 KiB.
 const LARGE_REQUESTS_MAX: usize = 16;
@@ -49,18 +48,13 @@ const LARGE_REQUESTS_MAX: usize = 16;
 /// # mod aqueduct { pub use {aqueduct_raft as raft, aqueduct_rpc::*}; }
 /// use aqueduct::msg::Status;
 /// use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, Service};
-/// use aqueduct::raft::RaftService;
-/// # use openraft::RaftTypeConfig;
-/// # use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
+/// use aqueduct::raft::{NetTypes, RaftService};
 ///
-/// struct Both<C: RaftTypeConfig> {
+/// struct Both<C: NetTypes> {
 ///     raft: RaftService<C>,
 /// }
 ///
-/// impl<C: RaftTypeConfig> Service for Both<C>
-/// # where
-/// #    C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
-/// {
+/// impl<C: NetTypes> Service for Both<C> {
 ///     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
 ///         if RaftService::<C>::handles(cx.method) {
 ///             return self.raft.call(cx, body).await;
@@ -69,18 +63,18 @@ const LARGE_REQUESTS_MAX: usize = 16;
 ///     }
 /// }
 /// ```
-pub struct RaftService<C: RaftTypeConfig> {
+pub struct RaftService<C: NetTypes> {
     settings: Settings,
     latency: Arc<Latency>,
     groups: Arc<RwLock<BTreeMap<u64, Arc<Group<C>>>>>,
     large_requests: Arc<LargeRequests>,
 }
 
-impl<C: RaftTypeConfig> RaftService<C> {
+impl<C: NetTypes> RaftService<C> {
     pub(super) fn new(
         settings: Settings,
         latency: Arc<Latency>,
-        raft: Arc<Raft<C>>,
+        raft: RaftOf<C>,
         protection: Option<Protection>,
         follower: Arc<Follower>,
     ) -> Self {
@@ -104,12 +98,12 @@ impl<C: RaftTypeConfig> RaftService<C> {
     /// Peers are checked for missing, stale or foreign data only in the group that created this
     /// service. In secure mode, that group's [node keys](super::RaftNetBuilder::node_keys) apply to
     /// all groups.
-    pub fn add_group(&self, group: u64, raft: Raft<C>) {
+    ///
+    /// # Panics
+    /// If called outside a tokio runtime.
+    pub fn add_group(&self, group: u64, raft: RaftOf<C>) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
-        groups.insert(
-            group,
-            Group::new(Arc::new(raft), None, Arc::new(Follower::new(None))),
-        );
+        groups.insert(group, Group::new(raft, None, Arc::new(Follower::new(None))));
     }
 
     /// Stops serving a group.
@@ -137,7 +131,7 @@ impl<C: RaftTypeConfig> RaftService<C> {
             )
         };
         let header = Header::split(body).ok_or_else(short)?;
-        let wire = wire_version::<C::NodeId>();
+        let wire = wire_version::<C::LeaderId>();
         if header.wire != wire {
             let text = format!("message version {:#x}, expected {wire:#x}", header.wire);
             return Err(Fault::new(FaultKind::WireVersion, text));
@@ -170,22 +164,19 @@ impl<C: RaftTypeConfig> RaftService<C> {
         &self,
         peer: &Hello,
         body: Bytes,
-        vote: impl Fn(&T) -> &Vote<C::NodeId>,
+        vote: impl Fn(&T) -> &C::Vote,
     ) -> Result<(Arc<Group<C>>, T), Fault> {
         let (group, request) = self.admitted_request(peer, body)?;
         self.check_vote(peer, vote(&request))?;
         Ok((group, request))
     }
 
-    /// Checks that a vote names a node. In secure mode, that node must be the authenticated sender.
-    fn check_vote(&self, peer: &Hello, vote: &Vote<C::NodeId>) -> Result<(), Fault> {
+    /// Checks that, in secure mode, a vote names the authenticated sender.
+    fn check_vote(&self, peer: &Hello, vote: &C::Vote) -> Result<(), Fault> {
         let malformed = |why| Fault::new(FaultKind::Malformed, why);
-        // openraft stops permanently if a vote names no node.
-        let node = vote.leader_id().voted_for();
-        let node = node.ok_or_else(|| malformed("the vote names no candidate"))?;
         let is_sender = || {
             Postcard
-                .encode_unchecked(&node)
+                .encode_unchecked(vote.leader_id().node_id())
                 .is_ok_and(|name| name == peer.node)
         };
         match self.settings.keys.0.is_empty() || is_sender() {
@@ -193,19 +184,13 @@ impl<C: RaftTypeConfig> RaftService<C> {
             false => Err(malformed("the vote names another node than the sender")),
         }
     }
-}
 
-impl<C> RaftService<C>
-where
-    C: RaftTypeConfig,
-    C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
-{
     async fn append(
         &self,
         method: u16,
         peer: &Hello,
         body: Bytes,
-    ) -> Result<AppendEntriesResponse<C::NodeId>, Fault> {
+    ) -> Result<AppendResponse<C>, Fault> {
         let (group, request) =
             self.request::<AppendEntriesRequest<C>>(peer, body, |it| &it.vote)?;
         if has_inconsistent_entries(&request) {
@@ -213,42 +198,56 @@ where
             return Err(Fault::new(FaultKind::Malformed, what));
         }
         let applied = group.applied_index();
-        let mut ids = request.entries.iter().map(RaftLogId::get_log_id);
+        let mut ids = request.entries.iter().map(|it| it.log_id());
         let ids = [
-            request.prev_log_id.as_ref(),
-            request.leader_commit.as_ref(),
+            request.prev_log_id.clone(),
+            request.leader_commit.clone(),
             ids.clone().next_back(),
             ids.find(|id| Some(id.index) == applied),
         ];
-        group.check_history(peer, &request.vote, ids).await?;
+        group.check_history(peer, &request.vote, &ids).await?;
         let has_entries = !request.entries.is_empty();
         if has_entries {
-            group.follower.room(&group.raft).await?;
+            group.follower.room(&group.monitor).await?;
         }
         let begun = self.latency.clock.now();
-        let response = match method {
-            APPEND_AHEAD => group.early.append(&group.raft, request).await,
-            _ => group.raft.append_entries(request).await,
-        };
-        let response = response.map_err(fatal)?;
-        if has_entries && response.is_success() {
+        if method == APPEND_AHEAD {
+            group.wait_for_predecessor(&request.prev_log_id).await;
+        }
+        let result = group.raft.append_entries(request).await.map_err(fatal)?;
+        let response = AppendResponse::of(result, peer.features);
+        if has_entries && response == AppendResponse::Success {
             group.follower.on_progress();
             self.latency.forget_peers();
             self.latency
                 .record(Source::Request, self.latency.clock.now() - begun);
         }
-        let is_current = !matches!(response, AppendEntriesResponse::HigherVote(_));
+        let is_current = !matches!(response, AppendResponse::HigherVote(_));
         if let Some(identifier) = group.identifier().filter(|_| is_current) {
             identifier.on_leader_heard();
         }
         Ok(response)
     }
 
-    async fn vote(&self, peer: &Hello, body: Bytes) -> Result<VoteResponse<C::NodeId>, Fault> {
-        let (group, request) = self.request::<VoteRequest<C::NodeId>>(peer, body, |it| &it.vote)?;
+    async fn vote(&self, method: u16, peer: &Hello, body: Bytes) -> Result<VoteResponse<C>, Fault> {
+        let (group, request) = if method == RELEASED_VOTE {
+            let (group, (ballot, leader)) =
+                self.request::<(Ballot<C>, C::Vote)>(peer, body, |it| &it.0.vote)?;
+            let leadership_transfer_from = Some(leader);
+            (
+                group,
+                VoteRequest {
+                    leadership_transfer_from,
+                    ..ballot.into_request()
+                },
+            )
+        } else {
+            let (group, ballot) = self.request::<Ballot<C>>(peer, body, |it| &it.vote)?;
+            (group, ballot.into_request())
+        };
         group.check_may_vote()?;
         let begun = self.latency.clock.now();
-        let response = group.raft.vote(request).await.map_err(fatal)?;
+        let response = handle_vote(&group.raft, request).await.map_err(fatal)?;
         if response.vote_granted {
             self.latency
                 .record(Source::Request, self.latency.clock.now() - begun);
@@ -256,8 +255,8 @@ where
         Ok(response)
     }
 
-    async fn pre_vote(&self, peer: &Hello, body: Bytes) -> Result<VoteResponse<C::NodeId>, Fault> {
-        let (group, request) = self.request::<VoteRequest<C::NodeId>>(peer, body, |it| &it.vote)?;
+    async fn pre_vote(&self, peer: &Hello, body: Bytes) -> Result<VoteResponse<C>, Fault> {
+        let (group, ballot) = self.request::<Ballot<C>>(peer, body, |it| &it.vote)?;
         group.check_may_vote()?;
         let begun = self.latency.clock.now();
         // Record the time spent waiting for the local Raft as disk latency. If this node is itself
@@ -266,7 +265,7 @@ where
             self.latency.record_stall(self.latency.clock.now() - begun);
             self.latency.election_extension()
         };
-        handle_pre_vote(&group.raft, &request, extension)
+        handle_pre_vote(&group.raft, &ballot.into_request(), extension)
             .await
             .map_err(fatal)
     }
@@ -292,7 +291,7 @@ where
     }
 
     /// Returns the entry of the committed membership, if that lacks the sender.
-    async fn removal(&self, peer: &Hello, body: Bytes) -> Result<Option<LogId<C::NodeId>>, Fault> {
+    async fn removal(&self, peer: &Hello, body: Bytes) -> Result<Option<LogIdOf<C>>, Fault> {
         let (group, ()) = self.admitted_request(peer, body)?;
         let sender = Postcard.decode::<C::NodeId>(&peer.node);
         let sender = sender.map_err(|error| Fault::new(FaultKind::Malformed, error))?;
@@ -304,41 +303,17 @@ where
         removal.await.map_err(fatal)
     }
 
-    /// Starts one or two elections, if the sender is still this node's leader.
+    /// Takes over the leadership, if the sender is still this node's leader.
     async fn campaign(&self, peer: &Hello, body: Bytes) -> Result<(), Fault> {
-        let (group, (vote, rounds)) =
-            self.request::<(Vote<C::NodeId>, u8)>(peer, body, |it| &it.0)?;
+        let (group, (vote, _)) = self.request::<(C::Vote, u8)>(peer, body, |it| &it.0)?;
         group.check_may_vote()?;
-        let current_vote = || group.raft.with_raft_state(|state| state.vote_ref().clone());
-        if current_vote().await.map_err(fatal)? == vote {
-            for _ in 0..rounds.min(2) {
-                group.raft.trigger().elect().await.map_err(fatal)?;
-            }
-            // Raft handles messages in order. Once this query returns, the elections have therefore
-            // started, which ends the old leader's lease on this node.
-            current_vote().await.map_err(fatal)?;
-        }
-        Ok(())
-    }
-
-    #[allow(
-        deprecated,
-        reason = "`generic-snapshot-data` deprecates this, but peers may still call it"
-    )]
-    async fn install_chunk(
-        &self,
-        peer: &Hello,
-        body: Bytes,
-    ) -> Result<InstallSnapshotResponse<C::NodeId>, Fault> {
-        let (group, request) =
-            self.request::<InstallSnapshotRequest<C>>(peer, body, |it| &it.vote)?;
-        let installed = group.raft.install_snapshot(request).await;
-        installed.map_err(|error| match error {
-            RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch)) => {
-                Fault::new(FaultKind::SnapshotMismatch, mismatch)
-            }
-            RaftError::Fatal(error) => fatal(error),
-        })
+        let request = TransferLeaderRequest::new(vote, group.raft.node_id().clone(), None);
+        group
+            .raft
+            .handle_transfer_leader(request)
+            .await
+            .map(drop)
+            .map_err(fatal)
     }
 
     /// Reads a whole request body into memory.
@@ -351,11 +326,7 @@ where
     }
 }
 
-impl<C> Service for RaftService<C>
-where
-    C: RaftTypeConfig,
-    C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
-{
+impl<C: NetTypes> Service for RaftService<C> {
     async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
         self.check_key(&cx)?;
         let _permit = match cx.method {
@@ -374,15 +345,14 @@ where
                 let body = self.read_body(body).await?;
                 encode_response(&self.append(cx.method, peer, body).await)
             }
-            VOTE => encode_response(&self.vote(peer, self.read_body(body).await?).await),
+            VOTE | RELEASED_VOTE => {
+                encode_response(&self.vote(method, peer, self.read_body(body).await?).await)
+            }
             PRE_VOTE => encode_response(&self.pre_vote(peer, self.read_body(body).await?).await),
             IDENTIFY => encode_response(&self.identify(peer, self.read_body(body).await?).await),
             RESERVE => encode_response(&self.reserve(peer, self.read_body(body).await?)),
             REMOVAL => encode_response(&self.removal(peer, self.read_body(body).await?).await),
             CAMPAIGN => encode_response(&self.campaign(peer, self.read_body(body).await?).await),
-            INSTALL_CHUNK => {
-                encode_response(&self.install_chunk(peer, self.read_body(body).await?).await)
-            }
             SNAPSHOT => encode_response(&self.receive(peer, body).await),
             SCHEMA => self.settings.program.as_ref().ok_or_else(unknown)?.schema(),
             _ => return Err(unknown()),
@@ -391,7 +361,7 @@ where
     }
 }
 
-impl<C: RaftTypeConfig> Clone for RaftService<C> {
+impl<C: NetTypes> Clone for RaftService<C> {
     fn clone(&self) -> Self {
         RaftService {
             settings: self.settings.clone(),
@@ -402,7 +372,7 @@ impl<C: RaftTypeConfig> Clone for RaftService<C> {
     }
 }
 
-impl<C: RaftTypeConfig> fmt::Debug for RaftService<C> {
+impl<C: NetTypes> fmt::Debug for RaftService<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RaftService")
             .field("settings", &self.settings)
@@ -422,13 +392,14 @@ pub struct RaftServer {
 }
 
 impl RaftServer {
-    pub(super) fn start(
+    pub(crate) fn start(
         listener: Listener,
         hello: Hello,
         config: ServerConfig,
         service: impl Service,
     ) -> Self {
-        let server = RpcServer::with_service(hello, config, service);
+        let mut server = RpcServer::with_service(hello, config, service);
+        reserve_for_nodes(&mut server);
         let task = tokio::spawn(async move {
             if let Err(error) = server.serve(&listener).await {
                 tracing::warn!(%error, "the Raft server stopped accepting connections");

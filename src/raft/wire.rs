@@ -9,19 +9,21 @@
 
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 use bytes::{Buf, BufMut, Bytes};
-use openraft::RaftLogId;
-use openraft::RaftTypeConfig;
-use openraft::raft::AppendEntriesRequest;
-use openraft::{CommittedLeaderId, LogId, NodeId, Vote};
-use serde::Serialize;
+use openraft::Vote;
+use openraft::entry::RaftEntry;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
+use openraft::type_config::alias::LogIdOf;
+use openraft::vote::RaftLeaderId;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::leader_mode::{LeaderId, is_single};
+use crate::types::StandardTypes;
 
 /// The method for `AppendEntries`, including heartbeats and leadership checks.
 pub const APPEND: u16 = 0x0101;
 /// The method for `RequestVote`.
 pub const VOTE: u16 = 0x0102;
-/// The method for one snapshot chunk, as produced by openraft 0.9's own chunking.
-pub(crate) const INSTALL_CHUNK: u16 = 0x0103;
 /// The method for streaming a whole snapshot.
 pub const SNAPSHOT: u16 = 0x0104;
 /// The method for a pre-vote, which asks how the peer would respond to a `RequestVote`.
@@ -43,11 +45,18 @@ pub(crate) const SCHEMA_FEATURE: u32 = 4;
 
 /// The method with which a node asks whether it has been removed.
 pub(crate) const REMOVAL: u16 = 0x010d;
+/// The method for a `RequestVote` with the vote of the leader that has released its followers.
+pub(crate) const RELEASED_VOTE: u16 = 0x010e;
+/// The bit of HELLO's `features` with which a node announces [`RELEASED_VOTE`] and
+/// [`AppendResponse::ConflictAmong`].
+pub(crate) const V2_FEATURE: u32 = 8;
 
-/// The message version for openraft 0.9.
-const WIRE_0_9: u16 = 0x0009;
-/// The version bit for openraft's `single-term-leader` feature, which changes leader IDs.
+/// The message version.
+const WIRE_BASE: u16 = 0x0009;
+/// The version bit for one leader per term, which changes leader IDs.
 const WIRE_SINGLE_TERM: u16 = 0x0100;
+/// The message version of a [`RaftNode`](crate::RaftNode) and a store.
+pub const WIRE_VERSION: u16 = wire_version::<LeaderId>();
 
 /// The size of the request header.
 pub(super) const HEADER_BYTES: usize = 10;
@@ -56,21 +65,19 @@ pub(super) const META_BYTES_MAX: usize = 1 << 20;
 /// The size of a snapshot's trailer: an empty chunk, the checksum and the byte count.
 pub(super) const TRAILER_BYTES: usize = 16;
 
-/// Returns the message format version.
-///
-/// It reflects the openraft version and whether this build allows only one leader per term. HELLO
-/// and every request carry it, so that incompatible builds do not misinterpret each other.
-pub fn wire_version<N: NodeId>() -> u16 {
-    // With `single-term-leader`, a leader ID is only the term, which here encodes as one byte.
-    let id = CommittedLeaderId::<N>::new(1, N::default());
-    let is_single = Postcard
-        .encode_unchecked(&id)
-        .is_ok_and(|bytes| bytes.len() == 1);
-    WIRE_0_9 | if is_single { WIRE_SINGLE_TERM } else { 0 }
+/// Returns the message version for these leader IDs. HELLO and every request carry it, so that
+/// incompatible builds do not misinterpret each other.
+pub(crate) const fn wire_version<L: RaftLeaderId>() -> u16 {
+    WIRE_BASE
+        | if is_single::<L>() {
+            WIRE_SINGLE_TERM
+        } else {
+            0
+        }
 }
 
-/// Returns whether two message versions differ at most in openraft's `single-term-leader` feature,
-/// which affects only the messages between nodes.
+/// Returns whether two message versions differ at most in their leader IDs, which only the messages
+/// between nodes contain.
 pub fn is_client_compatible(one: u16, other: u16) -> bool {
     one | WIRE_SINGLE_TERM == other | WIRE_SINGLE_TERM
 }
@@ -86,8 +93,6 @@ pub(crate) enum FaultKind {
     WireVersion,
     /// The peer could not decode the request.
     Malformed,
-    /// A snapshot chunk does not continue from the previous one.
-    SnapshotMismatch,
     /// A snapshot arrived corrupted or truncated.
     SnapshotBroken,
     /// A kind that this version does not know.
@@ -108,7 +113,6 @@ impl FaultKind {
             FaultKind::NoGroup => 2,
             FaultKind::WireVersion => 3,
             FaultKind::Malformed => 4,
-            FaultKind::SnapshotMismatch => 5,
             FaultKind::SnapshotBroken => 6,
             FaultKind::NotAdmitted => 7,
             FaultKind::CatchingUp => 8,
@@ -123,7 +127,6 @@ impl FaultKind {
             2 => FaultKind::NoGroup,
             3 => FaultKind::WireVersion,
             4 => FaultKind::Malformed,
-            5 => FaultKind::SnapshotMismatch,
             6 => FaultKind::SnapshotBroken,
             7 => FaultKind::NotAdmitted,
             8 => FaultKind::CatchingUp,
@@ -246,77 +249,189 @@ impl Trailer {
     }
 }
 
-/// Returns whether the entries cannot follow `prev_log_id` in this leader's log.
-///
-/// openraft 0.9 reads entries for a follower while the log may be changing, and sends whatever it
-/// finds. Entries may have been purged meanwhile. If this node was deposed, a later leader may also
-/// have replaced them. A peer that accepted such a request would diverge permanently.
-pub(crate) fn has_inconsistent_entries<C: RaftTypeConfig>(rpc: &AppendEntriesRequest<C>) -> bool {
-    let mut before = rpc.prev_log_id.as_ref();
-    for entry in &rpc.entries {
-        let id = entry.get_log_id();
-        let follows = id.index == before.map_or(0, |before| before.index + 1);
-        if !follows || before > Some(id) {
+/// The response to an append.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub enum AppendResponse<C: StandardTypes> {
+    /// The peer has stored the entries.
+    Success,
+    /// This number is not used.
+    Reserved(Never),
+    /// The peer lacks the entry before them.
+    Conflict,
+    /// The peer has this later vote.
+    HigherVote(C::Vote),
+    /// The peer lacks the entry before them, and has these, which include its last one.
+    ConflictAmong(Vec<LogIdOf<C>>),
+}
+
+/// A value that cannot be decoded.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Never {}
+
+impl<C: StandardTypes> AppendResponse<C> {
+    /// `features` are those of the leader's HELLO.
+    pub(crate) fn of(result: AppendResult<C>, features: u32) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+            Err(AppendError::Conflict { hint, .. }) => hint
+                .filter(|_| features & V2_FEATURE != 0)
+                .map_or(Self::Conflict, |it| Self::ConflictAmong(it.log_ids)),
+        }
+    }
+}
+
+/// The request for a vote or a pre-vote.
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(crate) struct Ballot<C: StandardTypes> {
+    pub(crate) vote: C::Vote,
+    pub(crate) last_log_id: Option<LogIdOf<C>>,
+}
+
+impl<C: StandardTypes> Ballot<C> {
+    pub(crate) fn of(request: &VoteRequest<C>) -> Self {
+        let (vote, last_log_id) = (request.vote.clone(), request.last_log_id.clone());
+        Ballot { vote, last_log_id }
+    }
+
+    pub(crate) fn into_request(self) -> VoteRequest<C> {
+        VoteRequest::new(self.vote, self.last_log_id)
+    }
+}
+
+/// A `VoteResponse` as it is received. With one leader per term, a peer that has never voted may name
+/// no node.
+pub(crate) struct Voted<C: StandardTypes> {
+    vote: (u64, Option<C::NodeId>, bool),
+    is_granted: bool,
+    last_log_id: Option<LogIdOf<C>>,
+}
+
+impl<C: StandardTypes> Voted<C> {
+    /// `anyone` stands in for a missing node.
+    pub(crate) fn into_response(self, anyone: &C::NodeId) -> VoteResponse<C> {
+        let (term, node, committed) = self.vote;
+        let vote = match node {
+            Some(node) => Vote {
+                committed,
+                ..Vote::new(term, node)
+            },
+            None => Vote::new(0, anyone.clone()),
+        };
+        VoteResponse::new(vote, self.last_log_id, self.is_granted)
+    }
+}
+
+impl<'de, C: StandardTypes> Deserialize<'de> for Voted<C> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let (vote, is_granted, last_log_id) = if is_single::<C::LeaderId>() {
+            Deserialize::deserialize(from)?
+        } else {
+            let it = VoteResponse::<C>::deserialize(from)?;
+            let (leader, committed) = (it.vote.leader_id, it.vote.committed);
+            let vote = (leader.term(), Some(leader.node_id().clone()), committed);
+            (vote, it.vote_granted, it.last_log_id)
+        };
+        Ok(Voted {
+            vote,
+            is_granted,
+            last_log_id,
+        })
+    }
+}
+
+/// Returns whether the entries cannot follow `prev_log_id` in their leader's log. A node that accepted
+/// such a request would diverge permanently.
+pub(crate) fn has_inconsistent_entries<C: StandardTypes>(rpc: &AppendEntriesRequest<C>) -> bool {
+    let mut before = rpc.prev_log_id.clone();
+    for id in rpc.entries.iter().map(|it| it.log_id()) {
+        let next = before
+            .as_ref()
+            .map_or(Some(0), |it| it.index.checked_add(1));
+        if next != Some(id.index) || before.as_ref() > Some(&id) {
             return true;
         }
         before = Some(id);
     }
     // A leader cannot have entries from a later leader.
-    !rpc.entries.is_empty() && before.is_some_and(|last| last.leader_id > leader_of(&rpc.vote))
-}
-
-/// Returns the leader ID in the entries that the holder of this vote creates.
-pub(crate) fn leader_of<N: NodeId>(vote: &Vote<N>) -> CommittedLeaderId<N> {
-    let leader = vote.leader_id();
-    CommittedLeaderId::new(leader.term, leader.voted_for().unwrap_or_default())
-}
-
-/// Returns the ID of a request's last entry.
-pub(crate) fn last_of<C: RaftTypeConfig>(
-    rpc: &AppendEntriesRequest<C>,
-) -> Option<LogId<C::NodeId>> {
-    rpc.entries.last().map(|entry| entry.get_log_id().clone())
+    let leader = rpc.vote.leader_id().to_committed();
+    !rpc.entries.is_empty() && before.is_some_and(|last| last.leader_id > leader)
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use openraft::raft::{VoteRequest, VoteResponse};
-    use openraft::{LeaderId, Vote};
+    use openraft::vote::leader_id_std;
 
-    use super::{
-        Fault, FaultKind, Header, WIRE_0_9, decode_response, encode_response, wire_version,
-    };
-    use aqueduct_rpc::msg::{Codec, Postcard};
+    use super::*;
+
+    openraft::declare_raft_types!(Several);
+    openraft::declare_raft_types!(Single: LeaderId = leader_id_std::LeaderId<u64, u64>);
 
     #[test]
     fn request_encoding_matches_documented_layout() {
-        let header = Header {
-            group: 0x0102_0304_0506_0708,
-            wire: 0x0009,
-        };
-        let request = VoteRequest::<u64>::new(Vote::new(5, 3), None);
-        let body = header.request(&request).expect("the value can be encoded");
-        // The vote is the term, the node (an `Option` with `single-term-leader`) and the committed
-        // flag. The absent log ID follows.
-        let vote: &[u8] = match wire_version::<u64>() {
-            WIRE_0_9 => &[5, 3],
-            _ => &[5, 1, 3],
-        };
-        let group_and_wire = [1, 2, 3, 4, 5, 6, 7, 8, 0, 9];
-        assert_eq!(&body[..], [&group_and_wire, vote, &[0, 0]].concat());
-        let mut body = body;
-        assert_eq!(Header::split(&mut body), Some(header));
-        assert_eq!(Postcard.decode::<VoteRequest<u64>>(&body), Ok(request));
+        fn check<C: StandardTypes<NodeId = u64>>(wire: u16, vote: &[u8]) {
+            let header = Header {
+                group: 0x0102_0304_0506_0708,
+                wire,
+            };
+            assert_eq!(wire_version::<C::LeaderId>(), wire);
+            let request = VoteRequest::<C>::new(Vote::new(5, 3), None);
+            let mut body = header.request(&Ballot::of(&request)).unwrap();
+            // The committed flag and the absent log ID follow the leader ID.
+            let group = [1, 2, 3, 4, 5, 6, 7, 8];
+            assert_eq!(
+                body,
+                [&group[..], &wire.to_be_bytes(), vote, &[0, 0]].concat()
+            );
+            assert_eq!(Header::split(&mut body), Some(header));
+            let decoded = Postcard.decode::<Ballot<C>>(&body).unwrap();
+            assert_eq!(decoded.into_request(), request);
+        }
+        check::<Several>(0x0009, &[5, 3]);
+        check::<Single>(0x0109, &[5, 1, 3]);
         assert_eq!(Header::split(&mut Bytes::from_static(&[0; 9])), None);
     }
 
     #[test]
+    fn a_response_may_have_a_vote_for_no_node() {
+        let response = |bytes| {
+            Postcard
+                .decode::<Voted<Single>>(bytes)
+                .unwrap()
+                .into_response(&7)
+        };
+        assert_eq!(
+            response(&[0, 0, 0, 1, 0]),
+            VoteResponse::new(Vote::new(0, 7), None, true)
+        );
+        assert_eq!(
+            response(&[5, 1, 3, 1, 0, 0]),
+            VoteResponse::new(Vote::new_committed(5, 3), None, false)
+        );
+    }
+
+    #[test]
+    fn only_a_leader_that_announces_it_gets_a_hint() {
+        let log_id = openraft::testing::log_id::<Single>(2, 1, 9);
+        let hint = Some(openraft::raft::ConflictHint::new(vec![log_id]));
+        let conflict = Err(AppendError::<Single>::Conflict { log_id, hint });
+        let encoded =
+            |features| encode_response(&Ok(AppendResponse::of(conflict.clone(), features)));
+        assert_eq!(encoded(!V2_FEATURE), [0, 2][..]);
+        assert_eq!(encoded(V2_FEATURE), [0, 4, 1, 2, 9][..]);
+    }
+
+    #[test]
     fn responses_and_errors_round_trip() {
-        let response = VoteResponse::<u64>::new(Vote::new(5, 3), None, true);
+        let response = VoteResponse::<Several>::new(Vote::new(5, 3), None, true);
         let body = encode_response(&Ok(response.clone()));
         assert_eq!(body[0], 0);
-        assert_eq!(decode_response::<VoteResponse<u64>>(body), Ok(Ok(response)));
+        assert_eq!(
+            decode_response::<VoteResponse<Several>>(body),
+            Ok(Ok(response))
+        );
 
         let fault = Fault::new(FaultKind::Fatal, "the disk");
         let body = encode_response::<()>(&Err(fault.clone()));
@@ -338,17 +453,5 @@ mod tests {
         assert!(fault.text.chars().count() <= 1_024);
         let fault = Fault::new(FaultKind::Fatal, "é".repeat(2_000));
         assert!(encode_response::<()>(&Err(fault)).len() <= 1_026);
-    }
-
-    #[test]
-    fn wire_version_reflects_single_term_leader_feature() {
-        let (first, second) = (LeaderId::<u64>::new(7, 1), LeaderId::<u64>::new(7, 2));
-        // Leader IDs within a term are ordered only without `single-term-leader`.
-        let version = match first < second {
-            true => 0x0009,
-            false => 0x0109,
-        };
-        assert_eq!(wire_version::<u64>(), version);
-        assert_eq!(wire_version::<u8>(), version);
     }
 }

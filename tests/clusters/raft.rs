@@ -1,10 +1,6 @@
 //! Raft tests: openraft's storage suite, disk faults, and clusters on loopback.
 //!
 //! `CONTRIBUTING.md` defines the prefixes `r1_` to `r22_`. Randomized tests print their seed.
-#![expect(
-    clippy::result_large_err,
-    reason = "the error types are defined by openraft"
-)]
 
 pub(crate) mod audit;
 mod backups;
@@ -30,13 +26,15 @@ mod trouble;
 pub(crate) mod types;
 mod upgrades;
 
-use std::io::Cursor;
-
 use aqueduct_clusters::faulty_disk;
 
 use crate::{block_on, identity};
 
 openraft::declare_raft_types!(
     /// A command is a string, and its response is the number of strings applied so far.
-    pub(crate) Types: D = String, R = u64, NodeId = u64, Node = openraft::BasicNode
+    pub(crate) Types: D = String, R = u64, LeaderId = aqueduct_raft::internal::LeaderId
 );
+
+impl aqueduct_raft::NetTypes for Types {
+    type Machine = machine::Machine;
+}

@@ -280,13 +280,14 @@ fn the_stored_formats_are_stable() {
         snapshot
     );
 
-    let payload = EntryPayload::Normal(Record::V1 {
-        stamp: STAMP,
-        after: 0,
-        writes,
-    });
+    let payload: EntryPayload<_, <Types as openraft::RaftTypeConfig>::Membership> =
+        EntryPayload::Normal(Record::V1 {
+            stamp: STAMP,
+            after: 0,
+            writes,
+        });
     let entry = Postcard
-        .encode(&Entry::<Types> {
+        .encode(&Entry {
             log_id: log_id(5),
             payload,
         })

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aqueduct_kv::{KvNode, NodeConfig, NodeError, PeerProblem};
 use aqueduct_raft::RaftProfile;
-use aqueduct_raft::internal::create_directory;
+use aqueduct_raft::internal::{Monitor, create_directory};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -104,10 +104,9 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
 
 /// Prints the node's role each time that it changes.
 async fn print_roles(node: Arc<KvNode>, out: Output) {
-    let mut changes = node.raft().server_metrics();
+    let mut changes = Monitor::of(node.raft());
     let mut said = String::new();
     loop {
-        changes.mark_unchanged();
         let status = node.status();
         let leader = match status.leader {
             Some(leader) if leader != status.id => format!(" of node {leader}"),
@@ -122,7 +121,7 @@ async fn print_roles(node: Arc<KvNode>, out: Output) {
             let _ = out.print(&now, object);
             said = now;
         }
-        if changes.changed().await.is_err() {
+        if changes.changed().await.is_none() {
             return;
         }
     }

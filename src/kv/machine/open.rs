@@ -21,6 +21,7 @@ impl KvStore {
     ///
     /// # Errors
     /// [`StoreError`] if the data is corrupt or belongs to another node.
+    #[doc(hidden)]
     pub fn open(
         directory: impl AsRef<Path>,
         owner: &PeerIdentity,
@@ -39,6 +40,7 @@ impl KvStore {
     ///
     /// # Errors
     /// As [`KvStore::open`].
+    #[doc(hidden)]
     pub fn open_backend(
         backend: impl StorageBackend,
         directory: impl AsRef<Path>,

@@ -1,12 +1,12 @@
 //! Writes the state to its file, and snapshots from that file.
 
-use std::io::{BufWriter, Write};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
 use std::sync::{MutexGuard, PoisonError};
 
-use aqueduct_raft::internal::TempFile;
-use openraft::storage::Snapshot;
+use aqueduct_raft::internal::{Applied, TempFile};
 
-use super::{KvStore, KvTypes, Shared, read_engine, run_blocking};
+use super::{KvStore, Shared, read_engine};
 use crate::disk::{Disk, StoreError, guarded};
 
 /// The number of unsaved bytes at which changes are written to the state file as one batch.
@@ -43,8 +43,8 @@ impl Shared {
         })
     }
 
-    /// Builds a snapshot while entries continue to be applied.
-    pub(super) fn build(&self) -> Result<Snapshot<KvTypes>, StoreError> {
+    /// Writes a snapshot while entries continue to be applied.
+    pub(super) fn write_snapshot(&self, to: &File) -> Result<Applied, StoreError> {
         // Sync most of the file without holding the database lock, so that the durable commit below
         // is short.
         let file = self.files.with_descriptor(|| self.disk().file())?;
@@ -55,12 +55,10 @@ impl Shared {
             self.flush(&disk, true)?;
             disk.copy()?
         };
-        let unfinished = self.files.begin()?;
-        let (index, engine) = (copy.applied().index, read_engine(copy.engine())?);
-        let bytes = copy.write(&self.limits, &mut BufWriter::new(&unfinished.file))?;
-        self.files.publish(&unfinished, index)?;
+        let applied = read_engine(copy.engine())?;
+        let bytes = copy.write(&self.limits, &mut BufWriter::new(to))?;
         self.disk().compact_if_sparse(bytes)?;
-        self.snapshot(engine, self.files.duplicate(&unfinished)?)
+        Ok(applied)
     }
 }
 
@@ -79,7 +77,7 @@ impl Drop for Shared {
 impl KvStore {
     /// Writes `header` and a snapshot of the current state to a temporary file.
     pub(crate) async fn export(&self, header: Vec<u8>) -> Result<TempFile, String> {
-        let exported = run_blocking(&self.shared, move |shared| {
+        let export = move |shared: &Shared| {
             let copy = {
                 let disk = shared.disk();
                 shared.flush(&disk, false)?;
@@ -91,8 +89,13 @@ impl KvStore {
             copy.write(&shared.limits, &mut out)?;
             drop(out);
             Ok(unfinished)
-        });
-        exported.await.map_err(|error| error.to_string())
+        };
+        let shared = self.shared.clone();
+        let exported = tokio::task::spawn_blocking(move || shared.guarded(export)).await;
+        exported
+            .map_err(io::Error::other)
+            .flatten()
+            .map_err(|error| error.to_string())
     }
 
     /// Ties the state to a Raft log, by recording the data directory ID that the log stores.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use aqueduct_raft::internal::Applied;
-use openraft::{BasicNode, Entry, StoredMembership};
+use aqueduct_raft::internal::{Applied, StoredMembership};
+use openraft::type_config::alias::EntryOf;
 
 use super::{Current, KvStore, KvTypes, read_engine, write_engine};
 use crate::disk::StoreError;
@@ -12,7 +12,10 @@ use crate::state::{Position, StateMachine};
 
 impl KvStore {
     /// Returns the state after these entries, without changing the store.
-    pub(crate) fn preview(&self, entries: Vec<Entry<KvTypes>>) -> Result<StateMachine, StoreError> {
+    pub(crate) fn preview(
+        &self,
+        entries: Vec<EntryOf<KvTypes>>,
+    ) -> Result<StateMachine, StoreError> {
         let mut copy = {
             let current = self.shared.current();
             Current::new(current.state.clone(), current.engine.clone())
@@ -39,7 +42,7 @@ pub(crate) fn members_of(state: &StateMachine) -> Result<BTreeMap<u64, String>, 
 /// This ends all sessions, so that their clients learn that the history has changed.
 pub(crate) fn rebase(
     state: &mut StateMachine,
-    members: StoredMembership<u64, BasicNode>,
+    members: StoredMembership,
 ) -> Result<(), StoreError> {
     let last = *members.log_id();
     let (term, index) = last.map_or((0, 0), |id| (id.leader_id.term, id.index));

@@ -25,17 +25,13 @@ impl KvService {
                 Errand::Write
             },
         );
-        let mut replaced = std::pin::pin!(async {
-            let mut metrics = local.raft.server_metrics();
-            drop(
-                metrics
-                    .wait_for(|it| it.current_leader != Some(leader.id))
-                    .await,
-            );
-        });
+        let replaced = local
+            .monitor
+            .until(|it| (it.current_leader != Some(leader.id)).then_some(()));
+        let mut replaced = std::pin::pin!(replaced);
         let link = tokio::select! {
             link = local.link(leader, errand) => link.ok(),
-            () = &mut replaced => None,
+            _ = &mut replaced => None,
         };
         let Some(link) = link else {
             return encode(&Outcome::<()>::NotLeader(None));
@@ -47,7 +43,7 @@ impl KvService {
                 Err(error) if error.maybe_executed() => Unserved::Superseded(None),
                 Err(_) => Unserved::NotLeader(None),
             },
-            () = replaced => Unserved::Superseded(None),
+            _ = replaced => Unserved::Superseded(None),
         };
         encode(&Outcome::<()>::from(unserved))
     }

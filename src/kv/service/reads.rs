@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aqueduct_raft::Leader;
-use aqueduct_raft::internal::{Errand, Leadership};
+use aqueduct_raft::internal::Errand;
 use bytes::Bytes;
 
 use super::{KvService, decode};
@@ -86,15 +86,10 @@ impl KvService {
     /// Returns the log index that must be applied before a read that starts now. Asks the leader,
     /// and waits for an election if there is none.
     async fn confirmed_index(&self) -> Outcome<u64> {
-        let attempt = || async {
-            let confirmed = match self.node.local.leader() {
-                Leadership::Here => self.read_index().await,
-                Leadership::At(leader) => self.request_read_index(&leader).await?,
-                Leadership::Unknown => return None,
-            };
-            matches!(confirmed, Outcome::Done(_) | Outcome::Failed(_)).then_some(confirmed)
-        };
-        let confirmed = self.node.local.until_served(attempt).await;
+        let is_final = |it: &Outcome<u64>| matches!(it, Outcome::Done(_) | Outcome::Failed(_));
+        let here = || async { Some(self.read_index().await).filter(is_final) };
+        let there = |leader| async move { self.request_read_index(&leader).await.filter(is_final) };
+        let confirmed = self.node.local.at_leader(here, there, drop).await;
         confirmed.unwrap_or_else(stopped)
     }
 
@@ -112,10 +107,9 @@ impl KvService {
     /// Waits for a leader whose address is not `except`, and returns its address. A client sets
     /// `except` to the address at which it got no response.
     pub(super) async fn leader(&self, except: Option<String>) -> Outcome<String> {
-        let mut changes = self.node.local.raft.server_metrics();
+        let mut changes = self.node.local.monitor.subscribe();
         let mut is_partitioned = self.node.local.is_partitioned.clone();
         loop {
-            changes.mark_unchanged();
             is_partitioned.mark_unchanged();
             if let Some(address) = self.node.leader_address()
                 && Some(&address) != except.as_ref()
@@ -124,9 +118,9 @@ impl KvService {
             }
             let changed = tokio::select! {
                 changed = changes.changed() => changed,
-                changed = is_partitioned.changed() => changed,
+                changed = is_partitioned.changed() => changed.ok(),
             };
-            if changed.is_err() {
+            if changed.is_none() {
                 return stopped();
             }
         }

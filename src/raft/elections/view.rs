@@ -4,17 +4,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::Fatal;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
 use openraft::raft::VoteRequest;
-use openraft::{Config, EffectiveMembership, Instant, LogId, Raft, RaftTypeConfig, Vote};
+use openraft::storage::RaftStateMachine;
+use openraft::type_config::alias::{LogIdOf, StoredMembershipOf};
+use openraft::vote::RaftLeaderId;
+use openraft::{Config, Instant, Raft, Vote};
 
 use crate::latency::EXTENSION_FACTOR;
+use crate::lease::lease_of;
+use crate::monitor::since_quorum;
+use crate::types::StandardTypes;
 
 /// The election timeouts of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Timeouts {
     /// How long a node refuses other candidates after hearing from the leader. It is 1 ms longer
-    /// than openraft's lease, which includes its last instant.
+    /// than the lease itself, which includes its last instant.
     pub(super) lease: Duration,
     /// How long a node refuses other candidates after voting. An election should end in this time.
     pub(super) campaign: Duration,
@@ -26,7 +33,7 @@ pub(super) struct Timeouts {
 impl Timeouts {
     pub(super) fn of(config: &Config) -> Self {
         Timeouts {
-            lease: Duration::from_millis(config.election_timeout_max + 1),
+            lease: lease_of(config) + Duration::from_millis(1),
             campaign: Duration::from_millis(config.election_timeout_min),
             slot: Duration::from_millis(config.heartbeat_interval) / 2,
         }
@@ -34,8 +41,8 @@ impl Timeouts {
 }
 
 /// Returns whether these nodes include a majority of each configuration of the membership.
-pub(crate) fn is_quorum<C: RaftTypeConfig>(
-    membership: &EffectiveMembership<C::NodeId, C::Node>,
+pub(crate) fn is_quorum<C: StandardTypes>(
+    membership: &StoredMembershipOf<C>,
     ids: &BTreeSet<C::NodeId>,
 ) -> bool {
     membership.get_joint_config().iter().all(|voters| {
@@ -45,21 +52,21 @@ pub(crate) fn is_quorum<C: RaftTypeConfig>(
 }
 
 /// A copy of a node's election state at one moment.
-pub(super) struct View<C: RaftTypeConfig> {
+pub(super) struct View<C: StandardTypes> {
     pub(super) id: C::NodeId,
-    pub(super) vote: Vote<C::NodeId>,
-    pub(super) last_log: Option<LogId<C::NodeId>>,
+    pub(super) vote: C::Vote,
+    pub(super) last_log: Option<LogIdOf<C>>,
     /// The time since a leader or candidate was last heard, or `None` if none has been.
     since_contact: Option<Duration>,
     /// On a leader, the time since a quorum last responded, if one has.
     since_quorum: Option<Duration>,
     is_leader: bool,
-    membership: Arc<EffectiveMembership<C::NodeId, C::Node>>,
+    membership: Arc<StoredMembershipOf<C>>,
     timeouts: Timeouts,
 }
 
-impl<C: RaftTypeConfig> View<C> {
-    pub(super) async fn of(raft: &Raft<C>) -> Result<Self, Fatal<C::NodeId>> {
+impl<C: StandardTypes> View<C> {
+    pub(super) async fn of(raft: &Raft<C, impl RaftStateMachine<C>>) -> Result<Self, Fatal<C>> {
         let (vote, since_contact, is_leader, membership) = raft
             .with_raft_state(|state| {
                 let since_contact = state
@@ -75,13 +82,14 @@ impl<C: RaftTypeConfig> View<C> {
                 )
             })
             .await?;
-        let data = raft.data_metrics().borrow().clone();
+        let data = raft.data_metrics().borrow_watched().clone();
+        let since_quorum = since_quorum(&raft.server_metrics().borrow_watched(), &data);
         Ok(View {
-            id: raft.server_metrics().borrow().id.clone(),
+            id: raft.node_id().clone(),
             vote,
             last_log: data.last_log,
             since_contact,
-            since_quorum: data.millis_since_quorum_ack.map(Duration::from_millis),
+            since_quorum,
             is_leader,
             membership,
             timeouts: Timeouts::of(raft.config()),
@@ -134,7 +142,7 @@ impl<C: RaftTypeConfig> View<C> {
     }
 
     /// Returns whether this node grants the pre-vote.
-    pub(super) fn would_vote_for(&self, request: &VoteRequest<C::NodeId>) -> bool {
+    pub(super) fn would_vote_for(&self, request: &VoteRequest<C>) -> bool {
         let is_lease_over = self.quiet_for() >= self.lease_duration();
         let is_up_to_date = request.last_log_id >= self.last_log;
         // Ignore the candidate's term, because the candidate may be the only node that has all
@@ -150,12 +158,12 @@ impl<C: RaftTypeConfig> View<C> {
 
     /// Returns whether this node is about to campaign, and comes before the requester in the
     /// election order.
-    fn has_priority_over(&self, request: &VoteRequest<C::NodeId>) -> bool {
-        let other = request.vote.leader_id().voted_for();
+    fn has_priority_over(&self, request: &VoteRequest<C>) -> bool {
+        let other = request.vote.leader_id().node_id();
         self.may_campaign()
             && self.last_log == request.last_log_id
             && self.is_in_own_slot()
-            && other.is_some_and(|other| self.slot_index() < self.slot_index_of(&other))
+            && self.slot_index() < self.slot_index_of(other)
     }
 
     /// Returns whether this node became due to campaign less than four slots ago. A slot is the
@@ -182,15 +190,11 @@ impl<C: RaftTypeConfig> View<C> {
 
     fn slot_index_of(&self, id: &C::NodeId) -> u32 {
         let leader_id = self.vote.leader_id();
-        let silent = leader_id
-            .voted_for()
-            .filter(|id| self.vote.is_committed() && *id != self.id);
+        let silent =
+            Some(leader_id.node_id()).filter(|id| self.vote.is_committed() && **id != self.id);
         let voters: BTreeSet<_> = self.membership.voter_ids().collect();
-        let order: Vec<_> = voters
-            .iter()
-            .filter(|id| silent.as_ref() != Some(id))
-            .collect();
-        let (count, first) = (order.len().max(1), leader_id.get_term());
+        let order: Vec<_> = voters.iter().filter(|id| silent != Some(id)).collect();
+        let (count, first) = (order.len().max(1), leader_id.term());
         let first = usize::try_from(first % count as u64).unwrap_or(0);
         let at = order.iter().position(|voter| *voter == id).unwrap_or(0);
         u32::try_from((at + first) % count).unwrap_or(u32::MAX)
@@ -212,8 +216,8 @@ impl<C: RaftTypeConfig> View<C> {
     }
 
     /// Returns this node's pre-vote request.
-    pub(super) fn request(&self) -> VoteRequest<C::NodeId> {
-        let term = self.vote.leader_id().get_term() + 1;
+    pub(super) fn request(&self) -> VoteRequest<C> {
+        let term = self.vote.leader_id().term() + 1;
         VoteRequest::new(Vote::new(term, self.id.clone()), self.last_log.clone())
     }
 }
@@ -221,24 +225,24 @@ impl<C: RaftTypeConfig> View<C> {
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
-    use std::io::Cursor;
     use std::sync::Arc;
     use std::time::Duration;
 
-    use openraft::{BasicNode, EffectiveMembership, Membership, Vote};
+    use openraft::{BasicNode, Membership, StoredMembership};
 
     use super::{Timeouts, View};
 
-    openraft::declare_raft_types!(Types: D = (), R = (), NodeId = u64, Node = BasicNode);
+    openraft::declare_raft_types!(Types);
+    type Vote = openraft::type_config::alias::VoteOf<Types>;
 
-    fn view(id: u64, vote: Vote<u64>, configs: &[&[u64]]) -> View<Types> {
+    fn view(id: u64, vote: Vote, configs: &[&[u64]]) -> View<Types> {
         let configs: Vec<BTreeSet<u64>> = configs
             .iter()
             .map(|voters| voters.iter().copied().collect())
             .collect();
         let ids = configs.iter().flatten();
         let nodes: BTreeMap<_, _> = ids.map(|id| (*id, BasicNode::new(id))).collect();
-        let membership = Membership::new(configs, nodes);
+        let membership = Membership::new(configs, nodes).unwrap();
         View {
             id,
             vote,
@@ -251,7 +255,7 @@ mod tests {
                 campaign: Duration::from_millis(150),
                 slot: Duration::from_millis(25),
             },
-            membership: Arc::new(EffectiveMembership::new(None, membership)),
+            membership: Arc::new(StoredMembership::new(None, membership)),
         }
     }
 
@@ -260,7 +264,7 @@ mod tests {
         let all = [1, 2, 3, 4, 5];
         let mut first = BTreeSet::new();
         for term in 0..12 {
-            let slot_index = |vote: Vote<u64>, ids: &[u64]| {
+            let slot_index = |vote: Vote, ids: &[u64]| {
                 let mut slots = ids.iter().map(|id| view(*id, vote, &[&all]).slot_index());
                 slots.by_ref().collect::<Vec<_>>()
             };
@@ -309,7 +313,7 @@ mod tests {
 
     #[test]
     fn joint_quorum_needs_majority_of_both_configs() {
-        let view = view(1, Vote::default(), &[&[1, 2, 3], &[3, 4, 5]]);
+        let view = view(1, Vote::new(0, 1), &[&[1, 2, 3], &[3, 4, 5]]);
         let is_quorum = |ids: &[u64]| view.is_quorum(&ids.iter().copied().collect());
         assert!(is_quorum(&[1, 3, 4]) && is_quorum(&[1, 2, 4, 5]));
         assert!(!is_quorum(&[1, 2, 3]) && !is_quorum(&[3, 4, 5]) && !is_quorum(&[1]));

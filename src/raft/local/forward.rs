@@ -12,18 +12,35 @@ use crate::net::{Errand, Link};
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl<C: BasicTypes> LocalNode<C> {
-    /// Repeats `attempt` until it gives a result. An attempt is abandoned as soon as the leader or the
-    /// membership changes, because a dead leader sends no error. Returns `None` once Raft has stopped.
+    /// Serves a request with `here` while this node leads, and otherwise with `there`, until one gives
+    /// a result. `on_wait` learns why neither can be tried. An attempt is abandoned as soon as the leader
+    /// or the membership changes, because a dead leader sends no error. Returns `None` once Raft has
+    /// stopped.
     ///
     /// # Cancel safety
     /// As that of the attempts.
-    pub async fn until_served<T, F: Future<Output = Option<T>>>(
+    pub async fn at_leader<T, Here, There>(
         &self,
-        attempt: impl Fn() -> F,
-    ) -> Option<T> {
-        let mut changes = self.raft.server_metrics();
-        loop {
-            changes.mark_unchanged();
+        here: impl Fn() -> Here,
+        there: impl Fn(Leader) -> There,
+        on_wait: impl Fn(Unserved),
+    ) -> Option<T>
+    where
+        Here: Future<Output = Option<T>>,
+        There: Future<Output = Option<T>>,
+    {
+        let attempt = || async {
+            match self.check_leading() {
+                Ok(()) => here().await,
+                Err(Unserved::NotLeader(Some(leader))) => there(leader).await,
+                Err(unserved) => {
+                    on_wait(unserved);
+                    None
+                }
+            }
+        };
+        while !self.has_stopped() {
+            let mut changes = self.monitor.subscribe();
             let attempts = async {
                 loop {
                     match attempt().await {
@@ -35,9 +52,10 @@ impl<C: BasicTypes> LocalNode<C> {
             tokio::select! {
                 biased;
                 served = attempts => return Some(served),
-                changed = changes.changed() => changed.ok()?,
+                _ = changes.changed() => {}
             }
         }
+        None
     }
 
     /// Returns a connection to the leader. It also opens one to each other voter, so that an election
@@ -49,12 +67,7 @@ impl<C: BasicTypes> LocalNode<C> {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn link(&self, leader: &Leader, errand: Errand) -> Result<Link, String> {
-        let members = self
-            .raft
-            .server_metrics()
-            .borrow()
-            .membership_config
-            .clone();
+        let members = self.monitor.server().membership_config.clone();
         for id in members.voter_ids().filter(|id| *id != self.id) {
             if let Some(voter) = members.membership().get_node(&id) {
                 self.net.prepare_link(&id, &voter.addr, errand);
@@ -78,11 +91,8 @@ impl<C: BasicTypes> LocalNode<C> {
 
     /// Waits until this node has applied an entry, or Raft has stopped.
     pub(crate) async fn wait_applied(&self, index: u64) {
-        let mut metrics = self.raft.data_metrics();
-        drop(
-            metrics
-                .wait_for(|it| it.last_applied.index() >= Some(index))
-                .await,
-        );
+        self.monitor
+            .until_data(|it| it.last_applied.index() >= Some(index))
+            .await;
     }
 }

@@ -161,15 +161,9 @@ impl<C: BasicTypes> LocalNode<C> {
     }
 
     async fn await_committed_membership(&self) -> Result<(), Unserved> {
-        let entry = *self
-            .raft
-            .server_metrics()
-            .borrow()
-            .membership_config
-            .log_id();
-        let mut metrics = self.raft.data_metrics();
-        let applied = async { drop(metrics.wait_for(|it| it.last_applied >= entry).await) };
-        Term::current(&self.raft).wait(applied).await?;
+        let entry = *self.monitor.server().membership_config.log_id();
+        let applied = self.monitor.until_data(|it| it.last_applied >= entry);
+        Term::current(&self.monitor).wait(applied).await?;
         self.check_leading()
     }
 
@@ -239,7 +233,10 @@ impl<C: BasicTypes> LocalNode<C> {
         timeout: Duration,
     ) -> Result<(), Unserved> {
         let members = self.members();
-        for id in members.learner_ids().filter(|id| voters.contains(id)) {
+        for id in members
+            .non_write_voter_ids()
+            .filter(|id| voters.contains(id))
+        {
             let is_behind = |id| !self.net.may_promote(&id);
             if still_missing(&[id].into(), is_behind, timeout)
                 .await
@@ -296,7 +293,7 @@ impl<C: BasicTypes> LocalNode<C> {
     }
 
     /// Commits one change in a separate task, so that it completes even if the request is
-    /// cancelled. A change of voters takes two entries, and openraft proposes the second from the
+    /// cancelled. A change of voters may take two entries, and openraft proposes the second from the
     /// caller's future.
     async fn change(
         &self,
@@ -304,12 +301,14 @@ impl<C: BasicTypes> LocalNode<C> {
         change: ChangeMembers<u64, BasicNode>,
     ) -> Result<(), Unserved> {
         let (raft, mut is_partitioned) = (self.raft.clone(), self.is_partitioned.clone());
-        let permit = permit.clone();
+        let (permit, term) = (permit.clone(), Term::current(&self.monitor));
+        // openraft accepts no change before that.
+        term.wait(self.monitor.own_commit()).await?;
         let changing = tokio::spawn(async move {
-            let (_permit, mut term) = (permit, Term::current(&raft));
+            let _permit = permit;
             tokio::select! {
                 changed = term.wait(raft.change_membership(change, false)) => {
-                    changed?.map(drop).map_err(Unserved::of_write)
+                    changed?.map(drop).map_err(Unserved::of_change)
                 }
                 // The sender is dropped when the node stops. This task must then release its Raft
                 // handle.

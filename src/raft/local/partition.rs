@@ -2,23 +2,24 @@
 
 use std::time::Duration;
 
-use openraft::Raft;
 use tokio::sync::watch;
 
 use super::BasicTypes;
 use crate::elections::quiet_for;
+use crate::lease::lease_of;
 use crate::net::RaftNet;
+use crate::types::RaftOf;
 
 /// Keeps `is_partitioned` up to date until Raft stops, and then sets it to true permanently.
 pub(super) async fn run<C: BasicTypes>(
-    raft: Raft<C>,
+    raft: RaftOf<C>,
     net: RaftNet<C>,
     is_partitioned: watch::Sender<bool>,
 ) {
     let config = raft.config();
     let heartbeat = Duration::from_millis(config.heartbeat_interval);
     // Within this time the other nodes elect a new leader, if they can.
-    let timeout = Duration::from_millis(config.election_timeout_max) * 2;
+    let timeout = lease_of(config) * 2;
     while let Ok(quiet) = quiet_for(&raft).await {
         let is = quiet > timeout + net.timeout_extension();
         is_partitioned.send_if_modified(|was| std::mem::replace(was, is) != is);

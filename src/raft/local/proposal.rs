@@ -2,17 +2,19 @@
 
 use std::fmt;
 
-use openraft::Raft;
-use openraft::error::{Fatal, RaftError};
+use openraft::errors::Fatal;
+use openraft::impls::ProgressResponder;
 use openraft::raft::{ClientWriteResponse, ClientWriteResult};
-use tokio::sync::oneshot;
+use openraft::type_config::alias::OneshotReceiverOf;
 
 use super::{BasicTypes, Term, Unserved};
+use crate::monitor::Monitor;
+use crate::types::RaftOf;
 
 /// An entry that Raft has taken. It may be committed even if this is dropped.
 pub struct Proposal<C: BasicTypes> {
-    term: Term,
-    response: oneshot::Receiver<ClientWriteResult<C>>,
+    term: Term<C>,
+    response: OneshotReceiverOf<C, ClientWriteResult<C>>,
 }
 
 impl<C: BasicTypes> Proposal<C> {
@@ -23,9 +25,14 @@ impl<C: BasicTypes> Proposal<C> {
     ///
     /// # Cancel safety
     /// The entry may have been taken.
-    pub async fn make(raft: &Raft<C>, entry: C::D) -> Result<Self, Fatal<u64>> {
-        let term = Term::current(raft);
-        let response = raft.client_write_ff(entry).await?;
+    pub async fn make(
+        raft: &RaftOf<C>,
+        monitor: &Monitor<C>,
+        entry: C::D,
+    ) -> Result<Self, Fatal<C>> {
+        let (term, (responder, response)) =
+            (Term::current(monitor), ProgressResponder::complete_only());
+        raft.client_write_ff(entry, Some(responder)).await?;
         Ok(Proposal { term, response })
     }
 
@@ -36,10 +43,10 @@ impl<C: BasicTypes> Proposal<C> {
     ///
     /// # Cancel safety
     /// The entry may still be committed.
-    pub async fn applied(mut self) -> Result<ClientWriteResponse<C>, Unserved> {
+    pub async fn applied(self) -> Result<ClientWriteResponse<C>, Unserved> {
         let written = self.term.wait(self.response).await?;
         let written = written.map_err(|_| Unserved::stopped())?;
-        written.map_err(|error| Unserved::of_write(RaftError::APIError(error)))
+        written.map_err(Unserved::of_write)
     }
 }
 

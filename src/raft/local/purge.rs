@@ -8,9 +8,11 @@
 
 use std::time::Duration;
 
-use openraft::{LogId, LogIdOptionExt, SnapshotPolicy};
+use openraft::{LogIdOptionExt, SnapshotPolicy};
 
-use super::{BasicTypes, LocalNode, LocalStore};
+use super::{BasicTypes, LocalNode};
+use crate::leader_mode::LogId;
+use crate::replicated::Replicated;
 
 /// The most entries that are kept for a slow follower, as a multiple of the number of entries
 /// between two snapshots.
@@ -61,21 +63,20 @@ impl SnapshotInterval {
 
 impl<C: BasicTypes> LocalNode<C> {
     /// Takes snapshots and purges the log until Raft stops.
-    pub(super) async fn purge(self, store: impl LocalStore<C>, interval: SnapshotInterval) {
+    pub(super) async fn purge(self, store: C::Store, interval: SnapshotInterval) {
         let log = &self.log;
-        let metrics = self.raft.data_metrics();
         // The largest size of the state since the last snapshot, in bytes.
         let mut peak = 0;
         // The state's peak size before the node started is unknown, so estimate it from the
         // snapshot's size.
-        let mut inherited = store.snapshot_bytes();
-        let mut snapshot_before = metrics.borrow().snapshot;
+        let mut inherited = store.files().current_bytes();
+        let mut snapshot_before = self.monitor.data().snapshot;
         while !self.has_stopped() {
             tokio::time::sleep(INTERVAL).await;
-            let data = metrics.borrow().clone();
+            let data = self.monitor.data().clone();
             let state = store.state_bytes();
             if std::mem::replace(&mut snapshot_before, data.snapshot) != data.snapshot {
-                (peak, inherited) = (store.snapshot_bytes().min(peak), 0);
+                (peak, inherited) = (store.files().current_bytes().min(peak), 0);
             }
             peak = peak.max(state);
             let newer = log.bytes_from(data.snapshot.next_index());
@@ -101,7 +102,7 @@ impl<C: BasicTypes> LocalNode<C> {
     }
 }
 
-fn index(id: Option<LogId<u64>>) -> u64 {
+fn index(id: Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index)
 }
 

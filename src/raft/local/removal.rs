@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use openraft::LogId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::{BasicTypes, LocalNode};
+use crate::leader_mode::LogId;
 
 /// How often a node without a leader asks the other members.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
@@ -16,17 +16,11 @@ impl<C: BasicTypes> LocalNode<C> {
     /// later than this node's own. That ends when the node is added again and catches up.
     pub(super) fn was_removed(&self) -> bool {
         let removal = *self.removal.borrow();
-        removal
-            > *self
-                .raft
-                .server_metrics()
-                .borrow()
-                .membership_config
-                .log_id()
+        removal > *self.monitor.server().membership_config.log_id()
     }
 
     /// Asks the other members whenever this node has no leader, until Raft stops.
-    pub(super) async fn watch_removal(self, removal: watch::Sender<Option<LogId<u64>>>) {
+    pub(super) async fn watch_removal(self, removal: watch::Sender<Option<LogId>>) {
         let mut is_partitioned = self.is_partitioned.clone();
         while is_partitioned.wait_for(|is| *is).await.is_ok() && !self.has_stopped() {
             if self.is_member() {
@@ -36,7 +30,7 @@ impl<C: BasicTypes> LocalNode<C> {
         }
     }
 
-    async fn ask_for_removal(&self, removal: &watch::Sender<Option<LogId<u64>>>) {
+    async fn ask_for_removal(&self, removal: &watch::Sender<Option<LogId>>) {
         let mut asking = JoinSet::new();
         for (id, node) in self.members().nodes().filter(|(id, _)| **id != self.id) {
             let (net, id, address) = (self.net.clone(), *id, node.addr.clone());

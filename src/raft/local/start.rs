@@ -1,18 +1,25 @@
 //! Checks a node's log against its state, and starts Raft with its background tasks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use openraft::storage::{RaftLogStorage, RaftStateMachine};
-use openraft::{LogIdOptionExt, Raft};
+use aqueduct_net::tokio::Listener;
+use aqueduct_rpc::msg::ServerConfig;
+use aqueduct_rpc::msg::tokio::Service;
+use openraft::storage::RaftLogStorage;
+use openraft::{BasicNode, LogIdOptionExt, Raft};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use super::{BasicTypes, LocalNode, LocalStore, SnapshotInterval, partition};
+use super::{BasicTypes, LocalNode, SnapshotInterval, partition};
 use crate::elections::elections;
 use crate::log::RedbLog;
+use crate::monitor::Monitor;
 use crate::net::RaftNet;
 use crate::profile::RaftProfile;
 use crate::refusal::Refusal;
+use crate::replicated::{Adapter, Replicated};
+use crate::server::RaftServer;
 use crate::snapshots::DescriptorWait;
 
 /// The settings that every kind of node has.
@@ -56,14 +63,14 @@ impl<C: BasicTypes> LocalNode<C> {
         config: LocalConfig<'_>,
         net: RaftNet<C>,
         mut log: RedbLog<C>,
-        mut store: impl LocalStore<C>,
+        store: C::Store,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, StartError> {
         if let Some(refusal) = net.refusal() {
             return Err(StartError::Refused(refusal));
         }
-        Self::check_log(&mut log, &mut store).await?;
-        let settings = config.profile.config(config.name);
+        Self::check_log(&mut log, &store).await?;
+        let settings = config.profile.growing_config(config.name);
         let mut settings = settings.map_err(|error| StartError::Profile(error.to_string()))?;
         settings.snapshot_policy = config.snapshots.policy();
         settings.max_in_snapshot_log_to_keep = u64::MAX;
@@ -73,7 +80,7 @@ impl<C: BasicTypes> LocalNode<C> {
             Arc::new(settings),
             net.clone(),
             log.clone(),
-            store.clone(),
+            Adapter(store.clone()),
         );
         let raft = raft.await.map_err(failed)?;
         // Raft publishes its stored membership before it handles the first request.
@@ -89,6 +96,7 @@ impl<C: BasicTypes> LocalNode<C> {
             id,
             reads: net.read_batcher(raft.clone()),
             disks: [log.disk_failure(), store.disk_failure()],
+            monitor: Monitor::of(&raft),
             raft,
             net,
             log,
@@ -97,7 +105,8 @@ impl<C: BasicTypes> LocalNode<C> {
             transfers: watch::Sender::new(0),
             changes: Arc::new(Semaphore::new(1)),
         };
-        let (descriptor_wait, stopped) = (DescriptorWait::new(store.files()), node.stopped());
+        let (descriptor_wait, stopped) =
+            (DescriptorWait::new(store.files().clone()), node.stopped());
         tasks.spawn(async move {
             stopped.await;
             drop(descriptor_wait);
@@ -107,15 +116,40 @@ impl<C: BasicTypes> LocalNode<C> {
         Ok(node)
     }
 
+    /// Serves Raft's requests and those of a service, which must pass the former on.
+    pub fn serve(
+        &self,
+        listener: Listener,
+        limits: ServerConfig,
+        service: impl Service,
+    ) -> RaftServer {
+        RaftServer::start(listener, self.net.hello(), limits, service)
+    }
+
+    /// Creates a cluster of the voters with these addresses, as [`RaftNet::initialize`] does. The future
+    /// does not keep the log open.
+    pub fn initialize(
+        &self,
+        voters: BTreeMap<u64, String>,
+    ) -> impl Future<Output = Result<bool, String>> + Send + use<C> {
+        let (net, raft) = (self.net.clone(), self.raft.clone());
+        let nodes = voters
+            .into_iter()
+            .map(|(id, addr)| (id, BasicNode { addr }));
+        let nodes = nodes.collect();
+        async move {
+            net.initialize(&raft, nodes)
+                .await
+                .map_err(|it| it.to_string())
+        }
+    }
+
     /// Brings the log in line with the state, and returns the index of the next entry to apply.
     ///
     /// # Cancel safety
     /// As [`RedbLog::reconcile`].
-    pub async fn check_log(
-        log: &mut RedbLog<C>,
-        state: &mut impl RaftStateMachine<C>,
-    ) -> Result<u64, StartError> {
-        let (applied, _) = state.applied_state().await.map_err(failed)?;
+    pub async fn check_log(log: &mut RedbLog<C>, state: &C::Store) -> Result<u64, StartError> {
+        let applied = state.applied().await.map_err(failed)?.last;
         let purged = log
             .get_log_state()
             .await

@@ -2,8 +2,10 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::time::Duration;
 
-use openraft::error::Fatal;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
 use tokio::sync::watch;
 
 use super::{BasicTypes, LocalNode, Unserved};
@@ -27,16 +29,14 @@ pub struct Closing {
 }
 
 impl<C: BasicTypes> LocalNode<C> {
-    /// Returns whether Raft has stopped permanently, for example after a disk failure. openraft's
-    /// server metrics then keep their last values.
+    /// Returns whether Raft has stopped permanently, for example after a disk failure.
     pub fn has_stopped(&self) -> bool {
-        self.raft.server_metrics().has_changed().is_err()
+        self.monitor.has_stopped()
     }
 
     /// Completes when Raft has stopped. The future does not keep the files open.
     pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<C> {
-        let mut metrics = self.raft.server_metrics();
-        async move { drop(metrics.wait_for(|_| false).await) }
+        self.monitor.stopped()
     }
 
     /// Returns why the node has stopped by itself, if it has.
@@ -46,7 +46,7 @@ impl<C: BasicTypes> LocalNode<C> {
         }
         // Raft publishes its error before it stops, so read them in the opposite order.
         let has_stopped = self.has_stopped();
-        let fatal = match self.raft.metrics().borrow().running_state.clone() {
+        let fatal = match self.raft.metrics().borrow_watched().running_state.clone() {
             Ok(()) if has_stopped => Some(Fatal::Panicked),
             state => state.err().filter(|it| *it != Fatal::Stopped),
         };
@@ -74,18 +74,30 @@ impl<C: BasicTypes> LocalNode<C> {
         if *self.transfers.borrow() > 0 {
             drop(self.transfers.subscribe().wait_for(|it| *it == 0).await);
         }
-        self.check_leading()
+        // openraft refuses proposals until a quorum has responded to this leader.
+        let heartbeat = Duration::from_millis(self.raft.config().heartbeat_interval);
+        while self
+            .check_leading()
+            .map(|()| self.monitor.since_quorum())?
+            .is_none()
+        {
+            let responded = self.monitor.until_data(|it| it.last_quorum_acked.is_some());
+            let _ = tokio::time::timeout(heartbeat, responded).await;
+        }
+        Ok(())
     }
 
-    /// Stops Raft. The caller must then drop this node and its tasks, so that the files close.
+    /// Hands over the leadership, and stops Raft. The caller must then drop this node and its tasks, so that the files close.
     ///
     /// # Cancel safety
-    /// Raft still stops.
-    pub async fn stop(&self) -> Closing {
-        let ended = self.raft.shutdown().await;
-        let unclean = ended.err().map(|error| Failure::Failed(error.to_string()));
+    /// Raft stops once the node is dropped.
+    pub async fn shutdown(&self) -> Closing {
+        self.hand_over().await;
+        // `failure` has the cause of an unclean end.
+        let _ = self.raft.shutdown().await;
+        self.stopped().await;
         Closing {
-            failure: self.failure().or(unclean),
+            failure: self.failure(),
             disks: self.disks.clone(),
             log_closed: Box::pin(self.log.closed()),
         }

@@ -1,10 +1,12 @@
 //! [`Unserved`]: why a request has no result, and whether it may still take effect.
 
-use openraft::BasicNode;
-use openraft::error::{
-    ChangeMembershipError, CheckIsLeaderError, ClientWriteError, ForwardToLeader, RaftError,
+use openraft::errors::{
+    ChangeMembershipError, ClientWriteError, ForwardToLeader, LinearizableReadError, RaftError,
 };
 use openraft::metrics::RaftServerMetrics;
+
+use super::BasicTypes;
+use crate::reads::ReadError;
 
 /// The node that leads a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,7 +18,7 @@ pub struct Leader {
 }
 
 impl Leader {
-    pub(crate) fn of(metrics: &RaftServerMetrics<u64, BasicNode>) -> Option<Self> {
+    pub(crate) fn of(metrics: &RaftServerMetrics<impl BasicTypes>) -> Option<Self> {
         let (id, members) = (
             metrics.current_leader?,
             metrics.membership_config.membership(),
@@ -25,7 +27,7 @@ impl Leader {
         Some(Leader { id, address })
     }
 
-    fn named_by(forward: ForwardToLeader<u64, BasicNode>) -> Option<Self> {
+    fn named_by(forward: ForwardToLeader<impl BasicTypes>) -> Option<Self> {
         let (id, address) = (forward.leader_id?, forward.leader_node?.addr);
         Some(Leader { id, address })
     }
@@ -51,31 +53,44 @@ impl Unserved {
         Unserved::Failed("the node has stopped".into())
     }
 
-    /// Converts the error of a write that this node proposed as the leader. A write whose entry was
-    /// truncated here may still be applied, because another node may have the entry and be elected.
-    pub fn of_write(error: RaftError<u64, ClientWriteError<u64, BasicNode>>) -> Self {
+    /// Converts the error of an entry. One that was discarded here may still be applied, because
+    /// another node may have it and be elected.
+    pub(super) fn of_write(error: ClientWriteError<impl BasicTypes>) -> Self {
         match error {
-            RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
+            ClientWriteError::ForwardToLeader(forward) => {
+                Unserved::NotLeader(Leader::named_by(forward))
+            }
+            ClientWriteError::LogEntryDiscarded(forward) => {
                 Unserved::Superseded(Leader::named_by(forward))
             }
-            // The previous membership change is still in progress, so the client should retry.
-            RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                error @ ChangeMembershipError::InProgress(_),
-            )) => Unserved::Failed(error.to_string()),
-            RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
-                Unserved::Invalid(error.to_string())
-            }
+            // An earlier entry is still uncommitted, so the client should retry.
+            ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_)
+                | ChangeMembershipError::UncommittedLeaderLog(_),
+            )
+            | ClientWriteError::PreconditionFailed(_) => Unserved::Failed(error.to_string()),
+            ClientWriteError::ChangeMembershipError(error) => Unserved::Invalid(error.to_string()),
+        }
+    }
+
+    /// Converts the error of a membership change, whose first entry may have been committed.
+    pub(super) fn of_change<C: BasicTypes>(error: RaftError<C, ClientWriteError<C>>) -> Self {
+        match error {
+            RaftError::APIError(error) => match Unserved::of_write(error) {
+                Unserved::NotLeader(leader) => Unserved::Superseded(leader),
+                unserved => unserved,
+            },
             RaftError::Fatal(error) => Unserved::Failed(error.to_string()),
         }
     }
 
     /// Converts the error of a linearizable read.
-    pub fn of_read(error: RaftError<u64, CheckIsLeaderError<u64, BasicNode>>) -> Self {
+    pub fn of_read(error: ReadError<impl BasicTypes>) -> Self {
         match error {
-            RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)) => {
+            RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
                 Unserved::NotLeader(Leader::named_by(forward))
             }
-            RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)) => Unserved::NoQuorum,
+            RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => Unserved::NoQuorum,
             RaftError::Fatal(error) => Unserved::Failed(error.to_string()),
         }
     }

@@ -1,13 +1,11 @@
 //! [`LogHandle`]: what the network layer needs from a node's log.
 
-use std::collections::VecDeque;
 use std::panic::RefUnwindSafe;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 
-use openraft::RaftTypeConfig;
 use serde::Serialize;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::disk::{self, Write};
 use super::seal::seal;
@@ -17,6 +15,7 @@ use crate::history::LogPosition;
 use crate::latency::Latency;
 use crate::ledger::Ledger;
 use crate::refusal::Refusal;
+use crate::types::StandardTypes;
 
 /// The format version that precedes the stored ledger.
 pub(super) const LEDGER_VERSION: u16 = 1;
@@ -42,61 +41,18 @@ pub(crate) trait LogHandle: Send + Sync + RefUnwindSafe {
     fn refusal(&self) -> Option<Refusal>;
     /// Queues a durable write of a refusal behind all earlier writes.
     fn save_refusal(&self, refusal: &Refusal) -> Saved;
-    /// Lets a leader replicate entries while its own disk writes them (Ongaro's thesis, section
-    /// 10.2.1). The caller must wait for [`Unflushed::wait`] before it tells a peer of a commit.
-    fn overlap_writes(&self) -> Unflushed;
     /// Reports the duration of each durable commit from now on.
     fn report_commits(&self, latency: Arc<Latency>);
     /// Returns the handle through which the log reports that it has failed.
     fn disk_failure(&self) -> DiskFailure;
 }
 
-/// Tracks the appends that were reported to openraft as durable but have not reached the disk yet.
-/// It holds the first index of each.
-#[derive(Clone, Debug)]
-pub(crate) struct Unflushed(watch::Sender<Result<VecDeque<u64>, String>>);
-
-impl Default for Unflushed {
-    fn default() -> Self {
-        Unflushed(watch::Sender::new(Ok(VecDeque::new())))
-    }
-}
-
-impl Unflushed {
-    pub(super) fn begin(&self, first: u64) {
-        self.0.send_if_modified(|appends| {
-            appends.iter_mut().for_each(|it| it.push_back(first));
-            false
-        });
-    }
-
-    /// Completes the oldest append.
-    pub(super) fn end(&self, result: std::io::Result<()>) {
-        self.0.send_modify(|appends| match result {
-            Ok(()) => appends.iter_mut().for_each(|it| _ = it.pop_front()),
-            Err(error) => *appends = Err(error.to_string()),
-        });
-    }
-
-    /// Waits until the entries up to `index` are durable.
-    pub(crate) async fn wait(&self, index: u64) -> Result<(), String> {
-        let mut appends = self.0.subscribe();
-        let is_done = |appends: &Result<VecDeque<u64>, String>| {
-            let oldest = appends.as_ref().ok().and_then(VecDeque::front);
-            oldest.is_none_or(|first| *first > index)
-        };
-        let done = appends.wait_for(is_done).await;
-        let done = done.map_err(|error| error.to_string())?;
-        done.as_ref().map(drop).map_err(String::clone)
-    }
-}
-
-struct WeakLog<C: RaftTypeConfig> {
+struct WeakLog<C: StandardTypes> {
     log: Weak<Shared<C>>,
     state: Arc<Mutex<State<C>>>,
 }
 
-impl<C: RaftTypeConfig> RedbLog<C> {
+impl<C: StandardTypes> RedbLog<C> {
     /// Returns a handle that does not keep the file open.
     pub(crate) fn weak_handle(&self) -> Arc<dyn LogHandle> {
         Arc::new(WeakLog {
@@ -106,7 +62,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     }
 }
 
-impl<C: RaftTypeConfig> WeakLog<C> {
+impl<C: StandardTypes> WeakLog<C> {
     fn save_meta(&self, name: &'static str, value: &impl Serialize) -> Saved {
         let (done, result) = oneshot::channel();
         let submitted = seal(value).and_then(|sealed| {
@@ -133,9 +89,9 @@ impl<C: RaftTypeConfig> WeakLog<C> {
 }
 
 // A `WeakLog` changes the log only under the log's lock, and never leaves it half updated.
-impl<C: RaftTypeConfig> RefUnwindSafe for WeakLog<C> {}
+impl<C: StandardTypes> RefUnwindSafe for WeakLog<C> {}
 
-impl<C: RaftTypeConfig> LogHandle for WeakLog<C> {
+impl<C: StandardTypes> LogHandle for WeakLog<C> {
     fn as_opened(&self) -> (Option<Ledger>, LogPosition) {
         let contents = &lock(&self.state).contents;
         (contents.ledger.clone(), contents.opened_at)
@@ -177,9 +133,5 @@ impl<C: RaftTypeConfig> LogHandle for WeakLog<C> {
 
     fn disk_failure(&self) -> DiskFailure {
         lock(&self.state).failed.clone()
-    }
-
-    fn overlap_writes(&self) -> Unflushed {
-        lock(&self.state).unflushed.get_or_insert_default().clone()
     }
 }

@@ -4,7 +4,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::{fs, io};
 
-use openraft::{LogId, RaftLogId, RaftTypeConfig, Vote};
+use openraft::entry::RaftEntry;
+use openraft::type_config::alias::LogIdOf;
+use openraft::vote::RaftLeaderId;
 use redb::{Builder, Database, DatabaseError, ReadableDatabase, StorageError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,6 +25,7 @@ use crate::history::LogPosition;
 use crate::leader_mode::{self, SeveralId, SingleId};
 use crate::ledger::Ledger;
 use crate::refusal::Refusal;
+use crate::types::StandardTypes;
 
 const FORMAT_VERSION: u16 = 1;
 /// The bytes of entries that are read at a time during verification.
@@ -30,11 +33,11 @@ const CHECK_BYTES: usize = 4 << 20;
 
 /// The contents of a log, loaded when it is opened.
 #[derive(Debug)]
-pub(super) struct Contents<C: RaftTypeConfig> {
-    pub(super) vote: Option<Vote<C::NodeId>>,
-    pub(super) committed: Option<LogId<C::NodeId>>,
-    pub(super) purged: Option<LogId<C::NodeId>>,
-    pub(super) last: Option<LogId<C::NodeId>>,
+pub(super) struct Contents<C: StandardTypes> {
+    pub(super) vote: Option<C::Vote>,
+    pub(super) committed: Option<LogIdOf<C>>,
+    pub(super) purged: Option<LogIdOf<C>>,
+    pub(super) last: Option<LogIdOf<C>>,
     pub(super) tail: Tail,
     pub(super) sizes: Sizes,
     /// The stored records of the cluster's data directories, as of when the file was opened.
@@ -49,7 +52,7 @@ pub(super) struct Contents<C: RaftTypeConfig> {
     pub(super) opened_at: LogPosition,
 }
 
-impl<C: RaftTypeConfig> Contents<C> {
+impl<C: StandardTypes> Contents<C> {
     pub(super) fn bytes_from(&self, index: u64) -> u64 {
         let exists = self.last.as_ref().is_some_and(|last| index <= last.index);
         if exists {
@@ -61,10 +64,7 @@ impl<C: RaftTypeConfig> Contents<C> {
 
     pub(super) fn end(&self) -> LogPosition {
         LogPosition {
-            term: self
-                .vote
-                .as_ref()
-                .map_or(0, |vote| vote.leader_id().get_term()),
+            term: self.vote.as_ref().map_or(0, |vote| vote.leader_id().term()),
             entries: self.last.as_ref().map_or(0, |id| id.index + 1),
         }
     }
@@ -181,7 +181,7 @@ fn first_corrupt_value(db: &Database) -> Option<(CorruptionLocation, UnsealError
 }
 
 /// Reads and verifies the whole log. A new file is first initialized with `identity`.
-pub(super) fn read<C: RaftTypeConfig>(
+pub(super) fn read<C: StandardTypes>(
     db: &Database,
     identity: &PeerIdentity,
 ) -> Result<Contents<C>, OpenError> {
@@ -192,12 +192,12 @@ pub(super) fn read<C: RaftTypeConfig>(
         write_identity(db, identity)?;
     }
     check_identity(db, identity)?;
-    check_leader_mode::<C::NodeId>(db)?;
-    let purged = record::<LogId<C::NodeId>>(db, PURGED)?;
+    check_leader_mode::<C::LeaderId>(db)?;
+    let purged = record::<LogIdOf<C>>(db, PURGED)?;
     let Scan { last, tail, sizes } = Scan::<C>::new(purged.clone()).run(db)?;
     let mut contents = Contents {
-        vote: record(db, VOTE)?,
-        committed: record::<Option<LogId<C::NodeId>>>(db, COMMITTED)?.flatten(),
+        vote: vote::<C>(db)?,
+        committed: record::<Option<LogIdOf<C>>>(db, COMMITTED)?.flatten(),
         purged,
         last,
         tail,
@@ -210,6 +210,14 @@ pub(super) fn read<C: RaftTypeConfig>(
     };
     contents.opened_at = contents.end();
     Ok(contents)
+}
+
+/// Reads the vote. One for no node, which only term 0 can have, is no vote.
+fn vote<C: StandardTypes>(db: &Database) -> Result<Option<C::Vote>, OpenError> {
+    match record::<(u64, Option<()>, bool)>(db, VOTE) {
+        Ok(Some((0, None, false))) => Ok(None),
+        _ => record(db, VOTE),
+    }
 }
 
 /// Reads a record that starts with its format version, which must be `want`.
@@ -278,18 +286,18 @@ fn check_identity(db: &Database, identity: &PeerIdentity) -> Result<(), OpenErro
 }
 
 /// Refuses a log whose log IDs and vote this build would misread.
-fn check_leader_mode<N: DeserializeOwned>(db: &Database) -> Result<(), OpenError> {
+fn check_leader_mode<L: RaftLeaderId>(db: &Database) -> Result<(), OpenError> {
     let (single, several) = if let Some(id) = disk::meta(db, PURGED).map_err(failed)? {
         (
             unseal::<SingleId>(&id).is_ok(),
-            unseal::<SeveralId<N>>(&id).is_ok(),
+            unseal::<SeveralId<L::NodeId>>(&id).is_ok(),
         )
     } else if let Some(vote) = disk::meta(db, VOTE).map_err(failed)? {
         // Only the vote of term 0 is for no node.
-        let single = unseal::<(u64, Option<N>, bool)>(&vote);
+        let single = unseal::<(u64, Option<L::NodeId>, bool)>(&vote);
         (
             single.is_ok_and(|(term, node, _)| node.is_some() || term == 0),
-            unseal::<(u64, N, bool)>(&vote).is_ok(),
+            unseal::<(u64, L::NodeId, bool)>(&vote).is_ok(),
         )
     } else if let Some((_, entry)) = disk::entries(db, 0..1, 0).map_err(failed)?.pop()
         && unseal::<()>(&entry) != Err(UnsealError::Checksum)
@@ -297,7 +305,7 @@ fn check_leader_mode<N: DeserializeOwned>(db: &Database) -> Result<(), OpenError
         // A node that creates a cluster stores this entry before its first vote.
         const MEMBERSHIP: u8 = 2;
         let entry = &entry[CHECKSUM_BYTES..];
-        let several = postcard::from_bytes::<(SeveralId<N>, u8)>(entry);
+        let several = postcard::from_bytes::<(SeveralId<L::NodeId>, u8)>(entry);
         (
             entry.starts_with(&[0, 0, MEMBERSHIP]),
             matches!(several, Ok(((0, _, 0), MEMBERSHIP))),
@@ -305,7 +313,7 @@ fn check_leader_mode<N: DeserializeOwned>(db: &Database) -> Result<(), OpenError
     } else {
         return Ok(());
     };
-    Ok(leader_mode::check(single, several)?)
+    Ok(leader_mode::check::<L>(single, several)?)
 }
 
 pub(super) fn record<T: DeserializeOwned>(
@@ -328,14 +336,14 @@ fn failed(error: impl Into<redb::Error>) -> OpenError {
 
 /// A scan that checks that every entry is intact, is stored under its own index, and follows the
 /// previous entry.
-struct Scan<C: RaftTypeConfig> {
-    last: Option<LogId<C::NodeId>>,
+struct Scan<C: StandardTypes> {
+    last: Option<LogIdOf<C>>,
     tail: Tail,
     sizes: Sizes,
 }
 
-impl<C: RaftTypeConfig> Scan<C> {
-    fn new(purged: Option<LogId<C::NodeId>>) -> Self {
+impl<C: StandardTypes> Scan<C> {
+    fn new(purged: Option<LogIdOf<C>>) -> Self {
         let mut tail = Tail::default();
         tail.purge(purged.as_ref().map_or(0, |id| id.index + 1));
         Scan {
@@ -368,7 +376,7 @@ impl<C: RaftTypeConfig> Scan<C> {
         }
         let entry: C::Entry =
             unseal(&sealed).map_err(|error| corrupt(CorruptionLocation::Entry(index), error))?;
-        let id = entry.get_log_id().clone();
+        let id = entry.log_id();
         if id.index != index {
             let what = format!("it contains entry {}", id.index);
             return Err(corrupt(CorruptionLocation::Entry(index), what));

@@ -3,14 +3,14 @@
 use std::io;
 
 use bytes::Bytes;
-use openraft::{ErrorSubject, ErrorVerb, RaftTypeConfig};
 
 use super::RedbLog;
 use super::disk::{CHECKSUMS, SCHEMA, Write};
 use super::seal::seal;
 use crate::audit::Unsaved;
+use crate::types::StandardTypes;
 
-impl<C: RaftTypeConfig> RedbLog<C> {
+impl<C: StandardTypes> RedbLog<C> {
     /// Returns the encoded schema of the stored data, if one was recorded.
     #[doc(hidden)]
     pub fn schema(&self) -> Option<Bytes> {
@@ -29,7 +29,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
         if self.schema().as_ref() == Some(&schema) {
             return Ok(());
         }
-        let saving = self.write(ErrorVerb::Write, ErrorSubject::Store, |state| {
+        let saving = self.write(|state| {
             let (name, sealed, durable) = (SCHEMA, seal(&schema)?, true);
             state.contents.schema = Some(schema);
             Ok(Write::Meta {
@@ -38,7 +38,7 @@ impl<C: RaftTypeConfig> RedbLog<C> {
                 durable,
             })
         });
-        saving.await.map_err(io::Error::other)
+        saving.await
     }
 
     /// Returns the encoded checksums that were stored when the log was opened.
@@ -56,13 +56,13 @@ impl<C: RaftTypeConfig> RedbLog<C> {
     /// A write that has started still completes.
     #[doc(hidden)]
     pub async fn save_checksums(&self, checksums: Unsaved) -> io::Result<()> {
-        let saving = self.write(ErrorVerb::Write, ErrorSubject::Store, |_| {
+        let saving = self.write(|_| {
             Ok(Write::Meta {
                 name: CHECKSUMS,
                 sealed: seal(&checksums.encoded)?,
                 durable: checksums.needs_sync,
             })
         });
-        saving.await.map_err(io::Error::other)
+        saving.await
     }
 }

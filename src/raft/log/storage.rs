@@ -5,25 +5,26 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{
-    ErrorSubject, ErrorVerb, LogId, OptionalSend, RaftLogId, RaftLogReader, RaftTypeConfig, Vote,
-};
+use openraft::entry::RaftEntry;
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::type_config::alias::LogIdOf;
+use openraft::{OptionalSend, RaftLogReader};
 
 use super::disk::{self, Write};
 use super::seal::{seal, seal_checked};
-use super::{Outcome, RedbLog, State, failure, lock, next, writer};
+use super::{RedbLog, State, lock, next, writer};
+use crate::types::StandardTypes;
 
 /// The byte limit of one read for a lagging follower. The first entry is returned at any size.
 const READ_BYTES_MAX: usize = 1 << 20;
 /// `append` waits for the disk while more than this many bytes are unwritten.
 const BACKLOG_BYTES_MAX: usize = 2 * writer::BATCH_BYTES_MAX;
 
-impl<C: RaftTypeConfig> RaftLogReader<C> for RedbLog<C> {
+impl<C: StandardTypes> RaftLogReader<C> for RedbLog<C> {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Outcome<C, Vec<C::Entry>> {
+    ) -> io::Result<Vec<C::Entry>> {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(before) => before.saturating_add(1),
@@ -37,17 +38,23 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for RedbLog<C> {
         self.entries(start..end, usize::MAX)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Outcome<C, Vec<C::Entry>> {
+    async fn read_vote(&mut self) -> io::Result<Option<C::Vote>> {
+        let state = self.lock();
+        state.check()?;
+        Ok(state.contents.vote.clone())
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<C::Entry>> {
         self.entries(start..end, READ_BYTES_MAX)
     }
 }
 
-impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
+impl<C: StandardTypes> RaftLogStorage<C> for RedbLog<C> {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Outcome<C, LogState<C>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
         let state = self.lock();
-        state.check(ErrorSubject::Logs, ErrorVerb::Read)?;
+        state.check()?;
         Ok(LogState {
             last_purged_log_id: state.contents.purged.clone(),
             last_log_id: state.contents.last.clone(),
@@ -58,9 +65,9 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<C::NodeId>) -> Outcome<C, ()> {
+    async fn save_vote(&mut self, vote: &C::Vote) -> io::Result<()> {
         let sealed = seal_checked(vote);
-        self.write(ErrorVerb::Write, ErrorSubject::Vote, |_| {
+        self.write(|_| {
             Ok(Write::Meta {
                 name: disk::VOTE,
                 sealed: sealed?,
@@ -72,39 +79,32 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Outcome<C, Option<Vote<C::NodeId>>> {
-        let state = self.lock();
-        state.check(ErrorSubject::Vote, ErrorVerb::Read)?;
-        Ok(state.contents.vote.clone())
-    }
-
-    /// Defers writing the committed index until the next transaction. Waits until the committed
-    /// entries are durable, because a leader may have replicated them before writing them.
-    async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Outcome<C, ()> {
-        let failed = |what| failure(ErrorSubject::Store, ErrorVerb::Write, what);
-        let unflushed = self.lock().unflushed.clone();
-        if let Some((unflushed, id)) = unflushed.zip(committed.as_ref()) {
-            unflushed.wait(id.index).await.map_err(failed)?;
-        }
-        let sealed = seal(&committed).map_err(failed)?;
+    /// Defers writing the committed index until the next transaction.
+    async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {
+        let sealed = seal(&committed).map_err(io::Error::other)?;
+        let after = *lock(&self.shared.order);
         let mut state = self.lock();
-        state.check(ErrorSubject::Store, ErrorVerb::Write)?;
+        state.check()?;
         state.contents.committed = committed;
-        state.deferred = Some(Write::Meta {
-            name: disk::COMMITTED,
-            sealed,
-            durable: false,
-        });
+        let (name, durable) = (disk::COMMITTED, false);
+        state.deferred = Some((
+            after,
+            Write::Meta {
+                name,
+                sealed,
+                durable,
+            },
+        ));
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Outcome<C, Option<LogId<C::NodeId>>> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<C>>> {
         let state = self.lock();
-        state.check(ErrorSubject::Store, ErrorVerb::Read)?;
+        state.check()?;
         Ok(state.contents.committed.clone())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<C>) -> Outcome<C, ()>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> io::Result<()>
     where
         I: IntoIterator<Item = C::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -116,36 +116,31 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
         };
         let mut sealed = Vec::new();
         for entry in entries {
-            let id = entry.get_log_id().clone();
-            let bytes = seal(&entry)
-                .map_err(|what| failure(ErrorSubject::Log(id.clone()), ErrorVerb::Write, what))?;
-            sealed.push((id, bytes));
+            sealed.push((entry.log_id(), seal(&entry).map_err(io::Error::other)?));
         }
         if self.queue_append(sealed, callback)? {
             let barrier = |_: &mut State<C>| Ok(Write::Barrier);
-            self.write(ErrorVerb::Write, ErrorSubject::Logs, barrier)
-                .await?;
+            self.write(barrier).await?;
         }
         Ok(())
     }
 
-    async fn truncate(&mut self, log_id: LogId<C::NodeId>) -> Outcome<C, ()> {
-        let db = self.shared.db.clone();
-        let subject = ErrorSubject::Log(log_id.clone());
-        self.write(ErrorVerb::Delete, subject, |state| {
-            state.contents.last = state.id_before(log_id.index, &db)?;
-            state.contents.tail.truncate(log_id.index);
-            state.contents.sizes.truncate(log_id.index);
-            let since = log_id.index;
+    async fn truncate_after(&mut self, last: Option<LogIdOf<C>>) -> io::Result<()> {
+        self.write(|State { contents, .. }| {
+            let since = next(&last).max(next(&contents.purged));
+            if since < next(&contents.last) {
+                contents.last = last.max(contents.purged.clone());
+                contents.tail.truncate(since);
+                contents.sizes.truncate(since);
+            }
             Ok(Write::Truncate { since })
         })
         .await
     }
 
-    async fn purge(&mut self, log_id: LogId<C::NodeId>) -> Outcome<C, ()> {
+    async fn purge(&mut self, log_id: LogIdOf<C>) -> io::Result<()> {
         let db = self.shared.db.clone();
-        let subject = ErrorSubject::Log(log_id.clone());
-        self.write(ErrorVerb::Delete, subject, |state| {
+        self.write(|state| {
             if log_id.index < next(&state.contents.purged) {
                 return Ok(Write::Barrier);
             }
@@ -177,17 +172,17 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RedbLog<C> {
     }
 }
 
-impl<C: RaftTypeConfig> RedbLog<C> {
+impl<C: StandardTypes> RedbLog<C> {
     /// Caches the entries and queues them for the writer. Returns whether the backlog is so large
     /// that the caller should wait.
     fn queue_append(
         &self,
-        sealed: Vec<(LogId<C::NodeId>, Bytes)>,
-        callback: LogFlushed<C>,
-    ) -> Outcome<C, bool> {
-        let (mut is_far_behind, mut early) = (false, None);
+        sealed: Vec<(LogIdOf<C>, Bytes)>,
+        callback: IOFlushed<C>,
+    ) -> io::Result<bool> {
+        let mut is_far_behind = false;
         self.submit(|state, number| {
-            state.check(ErrorSubject::Logs, ErrorVerb::Write)?;
+            state.check()?;
             let mut entries = Vec::with_capacity(sealed.len());
             let mut bytes_written = 0;
             for (id, bytes) in sealed {
@@ -198,46 +193,21 @@ impl<C: RaftTypeConfig> RedbLog<C> {
                 entries.push((id.index, bytes));
                 contents.last = Some(id);
             }
-            state.appended.send_replace(());
             state.backlog += bytes_written;
             is_far_behind = state.backlog > BACKLOG_BYTES_MAX;
             let shared_state = self.shared.state.clone();
-            let unflushed = state.unflushed.clone().filter(|_| self.is_leader(state));
-            let report: writer::Completion = match unflushed.zip(entries.first()) {
-                Some((unflushed, (first, _))) => {
-                    unflushed.begin(*first);
-                    early = Some(callback);
-                    Box::new(move |result| unflushed.end(result))
-                }
-                None => Box::new(move |result| callback.log_io_completed(result)),
-            };
             let done = move |result: io::Result<()>| {
                 lock(&shared_state).backlog -= bytes_written;
-                report(result);
+                callback.io_completed(result);
             };
             Ok((Write::Append(entries), Box::new(done)))
         })?;
-        if let Some(callback) = early {
-            callback.log_io_completed(Ok(()));
-        }
         Ok(is_far_behind)
-    }
-
-    fn is_leader(&self, state: &State<C>) -> bool {
-        let vote = state
-            .contents
-            .vote
-            .as_ref()
-            .filter(|vote| vote.is_committed());
-        let leader = vote.and_then(|vote| vote.leader_id().voted_for());
-        leader.is_some() && leader == self.shared.me
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Cursor;
-
     use openraft::storage::RaftLogStorageExt;
     use openraft::testing::log_id;
     use openraft::{Entry, EntryPayload};
@@ -251,6 +221,12 @@ mod tests {
         ttl: Option<u64>,
     }
 
+    impl std::fmt::Display for Put {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            Debug::fmt(self, f)
+        }
+    }
+
     openraft::declare_raft_types!(Types: D = Put, R = ());
 
     #[tokio::test]
@@ -261,7 +237,7 @@ mod tests {
         );
         let open = || RedbLog::<Types>::open(directory.path().join("log"), &me).unwrap();
         let entry = |index, ttl| Entry {
-            log_id: log_id(1, 1, index),
+            log_id: log_id::<Types>(1, 1, index),
             payload: EntryPayload::Normal(Put { ttl }),
         };
         let mut log = open();

@@ -39,8 +39,8 @@ pub(super) trait WriteObserver: Send + Sync + 'static {
     fn on_written(&self, number: u64);
     /// Reports a disk failure. The file's contents are unknown, and nothing more is written.
     fn on_failed(&self, why: &str);
-    /// Takes the write that was deferred until the next transaction, if there is one.
-    fn take_deferred(&self) -> Option<Write>;
+    /// Takes the write that was deferred and may follow the write with this number.
+    fn take_deferred(&self, number: u64) -> Option<Write>;
     /// Returns the size of the entries that are not purged.
     fn live_bytes(&self) -> u64;
 }
@@ -183,7 +183,9 @@ impl Core {
         if self.failed.is_none() {
             let durable = jobs.iter().any(|job| job.write.is_durable());
             let begun = system_clock::now();
-            let deferred = self.observer.take_deferred();
+            let deferred = jobs
+                .back()
+                .and_then(|it| self.observer.take_deferred(it.number));
             let writes = jobs.iter().map(|job| &job.write);
             self.may_have_free_space |= writes.clone().any(|it| matches!(it, Write::Purge { .. }));
             match self.file.commit(writes.chain(&deferred), durable) {
@@ -215,7 +217,7 @@ impl Core {
 
     /// Syncs deferred and unsynced writes, so that the next start sees them.
     fn close(&mut self) {
-        let deferred = self.observer.take_deferred();
+        let deferred = self.observer.take_deferred(u64::MAX);
         if (self.unsynced || deferred.is_some())
             && self.failed.is_none()
             && let Err(error) = self.file.commit(deferred.iter(), true)

@@ -1,69 +1,66 @@
-//! Confirms leadership for reads, without openraft's deadline of one heartbeat interval.
+//! Confirms leadership for reads in one round trip.
 //!
 //! This is the read index protocol (Ongaro's thesis, section 6.4). Only responses to heartbeats
-//! that were sent after the read began count, so it does not depend on clocks.
+//! that were sent after the read began count, so it does not depend on clocks. openraft's own reads
+//! first wait for the heartbeat in flight, which takes up to another round trip.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{CheckIsLeaderError, ForwardToLeader, QuorumNotEnough, RaftError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::{
-    CommittedLeaderId, EffectiveMembership, LogId, Raft, RaftTypeConfig, ServerState, Vote,
-};
-use tokio::task::JoinSet;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use openraft::ServerState;
+use openraft::errors::{ForwardToLeader, QuorumNotEnough, RaftError};
+use openraft::raft::AppendEntriesRequest;
+use openraft::type_config::alias::StoredMembershipOf;
+use openraft::vote::RaftLeaderId;
 use tokio::time::timeout;
 
-use super::{NodeAddr, RaftNet};
+use super::RaftNet;
 use crate::elections::is_quorum;
+use crate::monitor::Monitor;
 use crate::reads::{Confirmed, ReadBatcher, ReadError};
-use crate::wire::APPEND;
+use crate::types::{NetTypes, NodeAddr, RaftOf};
+use crate::wire::{APPEND, AppendResponse};
 
-impl<C: RaftTypeConfig> RaftNet<C>
-where
-    C::Node: NodeAddr,
-{
-    /// Returns a [`ReadBatcher`] for this network's Raft that also works when a quorum takes longer
-    /// than one heartbeat interval to respond.
-    pub fn read_batcher(&self, raft: Raft<C>) -> ReadBatcher<C> {
-        let net = self.clone();
-        ReadBatcher::with_confirmation(
-            raft,
-            Arc::new(move |raft| Box::pin(net.clone().read_log_id(raft))),
-        )
+impl<C: NetTypes> RaftNet<C> {
+    /// Returns a [`ReadBatcher`] for this network's Raft, whose timeouts grow with the network's.
+    ///
+    /// # Panics
+    /// If called outside a tokio runtime.
+    pub fn read_batcher(&self, raft: RaftOf<C>) -> ReadBatcher<C> {
+        let (net, monitor) = (self.clone(), Monitor::of(&raft));
+        let watched = monitor.clone();
+        let confirm = move || {
+            let (net, raft, monitor) = (net.clone(), raft.clone(), watched.clone());
+            Box::pin(async move { net.read_log_id(&raft, &monitor).await }) as _
+        };
+        ReadBatcher::with_confirmation(monitor, Arc::new(confirm))
     }
 
-    async fn read_log_id(self, raft: Raft<C>) -> Confirmed<C> {
-        if self.shared.latency.election_extension().is_zero() {
-            match raft.get_read_log_id().await {
-                Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {}
-                result => return result.map(|(read, _)| read),
-            }
+    async fn read_log_id(&self, raft: &RaftOf<C>, monitor: &Monitor<C>) -> Confirmed<C> {
+        if monitor.server().state == ServerState::Leader {
+            let _ = timeout(self.quorum_timeout(), monitor.own_commit()).await;
         }
-        // Until it has committed an entry of its own term, a leader's commit index may be too low.
-        let mut metrics = raft.metrics();
-        let is_ready = metrics.wait_for(|it| {
-            it.state != ServerState::Leader || self.is_own(it.last_applied.as_ref(), &it.vote)
-        });
-        let _ = timeout(self.quorum_timeout(), is_ready).await;
         let state = raft.with_raft_state(|state| {
             let membership = state.membership_state.effective().clone();
-            let (vote, committed) = (state.vote_ref().clone(), state.committed.clone());
+            let (vote, committed) = (state.vote_ref().clone(), state.local_committed().cloned());
             (state.server_state.is_leader(), vote, committed, membership)
         });
         let (is_leader, vote, committed, membership) = state.await?;
-        if !is_leader || !self.is_own(committed.as_ref(), &vote) {
-            return raft.get_read_log_id().await.map(|(read, _)| read);
+        if !is_leader {
+            let forward = raft
+                .as_leader()
+                .err()
+                .unwrap_or_else(ForwardToLeader::empty);
+            return Err(RaftError::APIError(forward.into()));
+        }
+        let own = vote.leader_id().to_committed();
+        if committed.as_ref().is_none_or(|it| it.leader_id != own) {
+            return Err(no_quorum(&membership, BTreeSet::new()));
         }
         self.confirm(vote, &membership).await.map(|()| committed)
-    }
-
-    /// Returns whether this node appended the entry as the leader of `vote`. Without
-    /// `single-term-leader`, a term can have several leaders.
-    fn is_own(&self, entry: Option<&LogId<C::NodeId>>, vote: &Vote<C::NodeId>) -> bool {
-        let own = CommittedLeaderId::new(vote.leader_id().get_term(), self.shared.id.clone());
-        entry.is_some_and(|entry| entry.leader_id == own)
     }
 
     fn quorum_timeout(&self) -> Duration {
@@ -73,8 +70,8 @@ where
     /// Succeeds once a quorum has accepted a new heartbeat with this vote.
     async fn confirm(
         &self,
-        vote: Vote<C::NodeId>,
-        membership: &EffectiveMembership<C::NodeId, C::Node>,
+        vote: C::Vote,
+        membership: &StoredMembershipOf<C>,
     ) -> Result<(), ReadError<C>> {
         let shared = &self.shared;
         let request = shared.header().request(&AppendEntriesRequest::<C> {
@@ -84,31 +81,33 @@ where
             leader_commit: None,
         });
         let body = request.ok().filter(|_| shared.may_send());
-        let mut responses = JoinSet::new();
+        let mut responses = FuturesUnordered::new();
         for id in membership.voter_ids().filter(|id| *id != shared.id) {
             let (Some(node), Some(body)) = (membership.get_node(&id), body.clone()) else {
                 continue;
             };
-            let (peer, silence) = (shared.peer(&id, &node.addr()), shared.settings.heartbeat);
-            responses
-                .spawn(async move { (id, peer.call_while_alive(APPEND, body, silence).await) });
+            let (peer, silence) = (shared.peer(&id, &node.addr()), shared.settings.election_max);
+            responses.push(async move { (id, peer.call_while_alive(APPEND, body, silence).await) });
         }
         let mut got = BTreeSet::from([shared.id.clone()]);
         while !is_quorum::<C>(membership, &got) {
-            match timeout(self.quorum_timeout(), responses.join_next()).await {
-                Ok(Some(Ok((id, Ok(AppendEntriesResponse::<C::NodeId>::Success))))) => {
-                    got.insert(id);
-                }
-                Ok(Some(Ok((_, Ok(AppendEntriesResponse::HigherVote(_)))))) => {
+            match timeout(self.quorum_timeout(), responses.next()).await {
+                Ok(Some((id, Ok(AppendResponse::<C>::Success)))) => _ = got.insert(id),
+                Ok(Some((_, Ok(AppendResponse::HigherVote(_))))) => {
                     return Err(RaftError::APIError(ForwardToLeader::empty().into()));
                 }
                 Ok(Some(_)) => {}
-                Ok(None) | Err(_) => {
-                    let cluster = membership.membership().to_string();
-                    return Err(RaftError::APIError(QuorumNotEnough { cluster, got }.into()));
-                }
+                Ok(None) | Err(_) => return Err(no_quorum(membership, got)),
             }
         }
         Ok(())
     }
+}
+
+fn no_quorum<C: NetTypes>(
+    members: &StoredMembershipOf<C>,
+    got: BTreeSet<C::NodeId>,
+) -> ReadError<C> {
+    let cluster = members.membership().to_string();
+    RaftError::APIError(QuorumNotEnough { cluster, got }.into())
 }

@@ -356,22 +356,6 @@ impl Connection {
         }
     }
 
-    /// Sends a ping if the connection is open.
-    pub(super) fn send_ping(&self) {
-        if let Phase::Open(client, _) = &*self.phase.borrow() {
-            client.send_ping();
-        }
-    }
-
-    /// Returns the number that distinguishes the open connection from earlier ones, or `None` if
-    /// none is open.
-    pub(super) fn open_number(&self) -> Option<u64> {
-        match &*self.phase.borrow() {
-            Phase::Open(_, number) => Some(*number),
-            _ => None,
-        }
-    }
-
     pub(super) fn missed(&self) -> u32 {
         self.lock().tracker.missed()
     }

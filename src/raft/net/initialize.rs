@@ -5,26 +5,24 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
-use openraft::error::{InitializeError, RaftError};
+use openraft::Vote;
+use openraft::errors::{InitializeError, RaftError};
 use openraft::raft::VoteRequest;
-use openraft::{Raft, RaftTypeConfig, Vote};
 use tokio::task::JoinSet;
 
-use super::{BACKOFF_MIN, NodeAddr, RaftNet, lock};
+use super::{BACKOFF_MIN, RaftNet, lock};
 use crate::admission::IdentityRecord;
 use crate::elections::PreVoteTransport;
 use crate::gate::encode_id;
 use crate::history::EncodedId;
 use crate::refusal::RefusalCause;
+use crate::types::{NetTypes, NodeAddr, RaftOf};
 use crate::wire::RESERVE;
 
 /// A wait for other members is logged after this time, so that a start of all members at once is not.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
-type Failure<C> = RaftError<
-    <C as RaftTypeConfig>::NodeId,
-    InitializeError<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>,
->;
+type Failure<C> = RaftError<C, InitializeError<C>>;
 
 /// Empties the list of awaited nodes when the wait ends.
 struct Awaited<'a, N>(&'a Mutex<Vec<N>>);
@@ -35,10 +33,7 @@ impl<N> Drop for Awaited<'_, N> {
     }
 }
 
-impl<C: RaftTypeConfig> RaftNet<C>
-where
-    C::Node: NodeAddr,
-{
+impl<C: NetTypes> RaftNet<C> {
     /// Creates a cluster of these voters unless one exists, and returns whether it did.
     ///
     /// Unlike `Raft::initialize`, this is safe to call at every start. It waits until every other
@@ -56,7 +51,7 @@ where
     /// It is safe to call again.
     pub async fn initialize(
         &self,
-        raft: &Raft<C>,
+        raft: &RaftOf<C>,
         nodes: BTreeMap<C::NodeId, C::Node>,
     ) -> Result<bool, Failure<C>> {
         // If this node is not listed, openraft reports the error.
@@ -77,7 +72,7 @@ where
     /// Waits until all nodes have agreed to the new cluster. Returns false if none must be created.
     async fn gather(
         &self,
-        raft: &Raft<C>,
+        raft: &RaftOf<C>,
         nodes: &BTreeMap<C::NodeId, C::Node>,
     ) -> Result<bool, Failure<C>> {
         let (shared, awaited) = (&self.shared, Awaited(&self.shared.awaited));

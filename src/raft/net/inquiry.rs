@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::Bytes;
-use openraft::raft::{VoteRequest, VoteResponse};
-use openraft::{LogId, RaftTypeConfig, Vote};
+use openraft::Vote;
+use openraft::type_config::alias::LogIdOf;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::failure::Failure;
 use super::{BACKOFF_MIN, RaftNet};
-use crate::wire::{FaultKind, PRE_VOTE, REMOVAL};
+use crate::types::NetTypes;
+use crate::wire::{Ballot, FaultKind, PRE_VOTE, REMOVAL, Voted};
 
 /// How a member has reacted to a request. Its encoding is part of the store's protocol.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -24,17 +25,20 @@ pub enum Contact {
     Silent(String),
 }
 
-impl<C: RaftTypeConfig> RaftNet<C> {
+impl<C: NetTypes> RaftNet<C> {
     /// Sends a member a request that changes nothing, and repeats it for up to `limit`.
     pub(crate) async fn contact(&self, id: &C::NodeId, address: &str, limit: Duration) -> Contact {
         let (shared, mut why) = (&self.shared, "no response".to_owned());
-        let request = VoteRequest::new(Vote::new(1, shared.id.clone()), None);
+        let request = Ballot::<C> {
+            vote: Vote::new(1, shared.id.clone()),
+            last_log_id: None,
+        };
         let request = shared.header().request(&request).unwrap_or_default();
         let contacting = async {
             loop {
                 let peer = shared.peer(id, address);
                 let silence = shared.settings.election_max;
-                let response: Result<VoteResponse<C::NodeId>, _> = peer
+                let response: Result<Voted<C>, _> = peer
                     .call_with_retry(PRE_VOTE, request.clone(), silence)
                     .await;
                 let health = peer.health();
@@ -63,11 +67,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     }
 
     /// Returns the entry of a member's committed membership, if that lacks this node.
-    pub(crate) async fn removal_at(
-        &self,
-        id: &C::NodeId,
-        address: &str,
-    ) -> Option<LogId<C::NodeId>> {
+    pub(crate) async fn removal_at(&self, id: &C::NodeId, address: &str) -> Option<LogIdOf<C>> {
         let (peer, request) = (
             self.shared.peer(id, address),
             self.shared.header().request(&()).ok()?,

@@ -1,63 +1,51 @@
-//! Transfers leadership, which openraft 0.9 cannot do by itself.
+//! Chooses a successor, and asks it to take over.
 //!
-//! A follower refuses to vote during its leader's lease, unless the follower has itself campaigned
-//! since the lease began. With up to three voters, the votes of the successor and the old leader
-//! suffice. With more voters, the leader first asks enough other followers to campaign, which frees
-//! them to vote. The successor then campaigns in a later term.
+//! The leader does not use `Trigger::transfer_leader`, after which it would refuse writes and send no
+//! heartbeats even if the successor fails.
 
 use std::cmp::Reverse;
-use std::time::Duration;
 
-use openraft::{Instant, Raft, RaftMetrics, RaftTypeConfig, ServerState};
+use openraft::ServerState;
+use openraft::type_config::alias::VoteOf;
+use openraft::vote::RaftVote;
 use tokio::time::timeout;
 
-use super::{NodeAddr, RaftNet};
+use super::failure::Failure;
+use super::peer::{Class, Peer};
+use super::votes::Retried;
+use super::{RaftNet, Shared};
+use crate::monitor::Monitor;
+use crate::types::{NetTypes, NodeAddr, RaftOf};
 use crate::wire::CAMPAIGN;
 
-type Metrics<C> = RaftMetrics<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
-
-impl<C: RaftTypeConfig> RaftNet<C>
-where
-    C::Node: NodeAddr,
-{
+impl<C: NetTypes> RaftNet<C> {
     /// Makes another voter the leader, and returns its ID. Call it before a planned shutdown.
     ///
     /// Stop proposing entries first, and keep serving Raft requests until this returns. The result
     /// is `None` if this node is not the leader, or if no successor is elected in time. A successor
     /// has two election timeouts to get this node's vote, and two more to become the leader. Each
-    /// is the maximum election timeout plus [its extension](RaftNet::timeout_extension). A newly
-    /// elected leader first waits until one election timeout has passed since its election.
-    ///
-    /// With more than three voters, the term grows by two. Some followers must campaign before the
-    /// successor does, because openraft 0.9 has no other way to end their leader lease early.
+    /// is the maximum election timeout plus [its extension](RaftNet::timeout_extension).
     ///
     /// # Cancel safety
     /// An election that has started continues.
     #[doc(alias = "transfer_leadership")]
-    pub async fn hand_over(&self, raft: &Raft<C>) -> Option<C::NodeId> {
-        let (mut metrics, me) = (raft.server_metrics(), &self.shared.id);
-        {
-            let metrics = metrics.borrow();
-            let mut voters = metrics.membership_config.membership().voter_ids();
-            if metrics.state != ServerState::Leader || voters.all(|id| id == *me) {
-                return None;
-            }
+    pub async fn hand_over(&self, raft: &RaftOf<C>) -> Option<C::NodeId> {
+        let (monitor, me) = (Monitor::of(raft), &self.shared.id);
+        if !raft.is_leader() || raft.voter_ids().all(|id| id == *me) {
+            return None;
         }
-        wait_until_able_to_vote(raft).await;
         // The phases are timed separately. In the first, the successor may have to connect to the
         // voters, and the IDENTIFY exchange adds up to three disk writes to those of the election.
         let limit = (self.shared.settings.election_max + self.timeout_extension()) * 2;
         let elected = async {
-            let deposed = metrics.wait_for(|it| it.state != ServerState::Leader);
-            drop(timeout(limit, deposed).await.ok()?.ok()?);
-            let elected =
-                metrics.wait_for(|it| it.current_leader.as_ref().is_some_and(|id| id != me));
-            let elected = timeout(limit, elected).await.ok()?.ok()?;
-            elected.current_leader.clone()
+            let deposed = monitor.until(|it| (it.state != ServerState::Leader).then_some(()));
+            timeout(limit, deposed).await.ok()??;
+            let elected = monitor.until(|it| it.current_leader.clone().filter(|id| id != me));
+            timeout(limit, elected).await.ok()?
         };
         tokio::select! {
             successor = elected => successor,
-            () = self.nominate_while_leading(raft) => None,
+            () = self.nominate_while_leading(&monitor) => None,
         }
     }
 
@@ -65,97 +53,53 @@ where
     ///
     /// A successor that has accepted gets an election timeout to win. This node still appears to
     /// lead while it stores its vote, and a second successor would compete with the first.
-    async fn nominate_while_leading(&self, raft: &Raft<C>) {
-        let heartbeat = Duration::from_millis(raft.config().heartbeat_interval);
+    async fn nominate_while_leading(&self, monitor: &Monitor<C>) {
+        let settings = &self.shared.settings;
         loop {
-            let is_ready = |metrics: &Metrics<C>| self.up_to_date(metrics).is_some();
-            let ready = raft.metrics().wait_for(is_ready).await.map(|it| it.clone());
-            let delay = match ready {
-                Ok(metrics) if self.nominate(&metrics).await => {
-                    self.shared.settings.election_max + self.timeout_extension()
+            let is_ready = |data: &_| !self.successors(monitor, data).is_empty();
+            monitor.until_data(is_ready).await;
+            let (data, server) = (monitor.data().clone(), monitor.server().clone());
+            let vote = VoteOf::<C>::from_leader_id(server.vote.leader_id, true);
+            let mut delay = settings.heartbeat;
+            for (id, node) in self.successors(monitor, &data) {
+                let peer = self.shared.peer(&id, &node.addr());
+                if self.shared.nominate(&peer, &vote).await.is_ok() {
+                    delay = settings.election_max + self.timeout_extension();
+                    break;
                 }
-                _ => heartbeat,
-            };
+            }
             tokio::time::sleep(delay).await;
         }
     }
 
-    /// Returns the connected voters, ordered from the longest log to the shortest. Returns `None`
-    /// unless this node is the leader and the first voter has all of its entries.
-    fn up_to_date(&self, metrics: &Metrics<C>) -> Option<Vec<C::NodeId>> {
-        let matched = |id: &C::NodeId| {
-            metrics
-                .replication
-                .as_ref()?
-                .get(id)?
-                .as_ref()
-                .map(|it| it.index)
-        };
+    /// Returns the connected voters, ordered from the longest log to the shortest. Returns none unless
+    /// this node is the leader and the first voter has all of its entries.
+    fn successors(
+        &self,
+        monitor: &Monitor<C>,
+        data: &openraft::metrics::RaftDataMetrics<C>,
+    ) -> Vec<(C::NodeId, C::Node)> {
+        let matched = |id: &C::NodeId| data.replication.as_ref()?.get(id)?.as_ref();
         let is_connected =
             |id: &C::NodeId| self.peer_health(id).is_some_and(|it| it.control.is_open);
-        let voters = metrics.membership_config.membership().voter_ids();
-        let mut voters: Vec<_> = voters.filter(is_connected).collect();
+        let members = monitor.server().membership_config.clone();
+        let mut voters = Vec::from_iter(members.voter_ids().filter(is_connected));
         voters.sort_by_key(|id| Reverse(matched(id)));
-        let is_ready = metrics.state == ServerState::Leader
-            && matched(voters.first()?) >= metrics.last_log_index;
-        is_ready.then_some(voters)
-    }
-
-    /// Returns whether a successor has accepted.
-    async fn nominate(&self, metrics: &Metrics<C>) -> bool {
-        let voters = self.up_to_date(metrics).unwrap_or_default();
-        let quorum = metrics.membership_config.membership().voter_ids().count() / 2 + 1;
-        let helpers = quorum.saturating_sub(2);
-        if voters.len() <= helpers {
-            return false;
+        if voters.first().and_then(matched) < data.last_log.as_ref() {
+            voters.clear();
         }
-        for helper in &voters[voters.len() - helpers..] {
-            self.ask_to_campaign(metrics, helper, 1).await;
-        }
-        let rounds = if helpers == 0 { 1 } else { 2 };
-        for successor in &voters[..voters.len() - helpers] {
-            // If the call fails, try the next successor.
-            if self
-                .ask_to_campaign(metrics, successor, rounds)
-                .await
-                .is_some()
-            {
-                return true;
-            }
-        }
-        false
-    }
-
-    /// Asks a follower to start `rounds` elections in a row, each of which raises its term by one.
-    async fn ask_to_campaign(
-        &self,
-        metrics: &Metrics<C>,
-        id: &C::NodeId,
-        rounds: u8,
-    ) -> Option<()> {
-        let node = metrics.membership_config.membership().get_node(id)?;
-        let request = self
-            .shared
-            .header()
-            .request(&(&metrics.vote, rounds))
-            .ok()?;
-        let peer = self.shared.peer(id, &node.addr());
-        let limit = self.shared.settings.election_max / 2;
-        peer.call_while_alive(CAMPAIGN, request, limit).await.ok()
+        let with_node = |id: C::NodeId| Some((id.clone(), members.get_node(&id)?.clone()));
+        voters.into_iter().filter_map(with_node).collect()
     }
 }
 
-/// Waits for the end of the lease that follows this leader's election. An openraft leader refuses
-/// votes during that lease, so a successor would depose the leader without being elected.
-async fn wait_until_able_to_vote<C: RaftTypeConfig>(raft: &Raft<C>) {
-    let lease = Duration::from_millis(raft.config().election_timeout_max);
-    let age = raft.with_raft_state(|state| state.vote_last_modified().map(|at| at.elapsed()));
-    if let Some(left) = age
-        .await
-        .ok()
-        .flatten()
-        .and_then(|age| lease.checked_sub(age))
-    {
-        tokio::time::sleep(left).await;
+impl<C: NetTypes> Shared<C> {
+    /// Asks a follower to start an election, with the consent of the leader of `vote`.
+    pub(super) async fn nominate(&self, peer: &Peer, vote: &C::Vote) -> Retried<()> {
+        let unsent = |why: String| peer.classify(Class::Control, (Failure::Refused(why), None));
+        let request = self.header().request(&(vote, 1_u8));
+        let request = request.map_err(|error| unsent(error.to_string()))?;
+        let silence = self.settings.election_max / 2;
+        peer.call_with_retry(CAMPAIGN, request, silence).await
     }
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{CallOptions, RpcError};
 use bytes::Bytes;
-use openraft::RaftTypeConfig;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::failure::Failure;
 use super::peer::{Class, Peer};
 use super::{RaftNet, schema};
 use crate::schema::Schema;
+use crate::types::NetTypes;
 
 /// How long a link may be silent during a call, at least.
 const SILENCE_MIN: Duration = Duration::from_millis(500);
@@ -49,7 +49,7 @@ impl Errand {
     }
 }
 
-impl<C: RaftTypeConfig> RaftNet<C> {
+impl<C: NetTypes> RaftNet<C> {
     /// Starts to connect in the background, unless the connection is open or backing off.
     pub(crate) fn prepare_link(&self, id: &C::NodeId, address: &str, errand: Errand) {
         let peer = self.shared.peer(id, address);

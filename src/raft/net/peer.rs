@@ -15,18 +15,14 @@ use portable_atomic::AtomicU64;
 use serde::de::DeserializeOwned;
 
 use self::refused_snapshots::RefusedSnapshot;
-use super::budget::Budget;
 use super::connection::{Connection, Target};
-use super::failure::Failure;
+use super::failure::{Failure, FailureHandling};
 use super::health::{ClassHealth, PeerHealth};
 use crate::identify::ConnectError;
 use crate::latency::{EXTENSION_FACTOR, Latency, Source};
 use crate::wire::decode_response;
-use openraft::RaftTypeConfig;
-use openraft::raft::AppendEntriesResponse;
 
 use super::lock;
-use crate::wire::APPEND;
 
 /// How long a peer that still acknowledges packets may take to respond to a vote request or
 /// heartbeat (a call on the control connection).
@@ -34,6 +30,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection counts as unresponsive only after this many RTTs without a packet from the peer.
 /// That leaves time for a retransmission.
 const SILENT_RTTS: u32 = 4;
+
+/// The response to a call, or its failure with the number of the connection that it used.
+pub(super) type Called<T> = Result<T, (Failure, Option<u64>)>;
 
 /// The kind of a call. Each class has its own connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,8 +54,6 @@ pub(super) struct Peer {
     pub(super) addr: String,
     /// One connection for each kind of call, in the order of the [`Class`] variants.
     connections: [Arc<Connection>; 5],
-    pub(super) budget: Mutex<Budget>,
-    pub(super) commits: Mutex<CommitNotifier>,
     faults: AtomicU64,
     refused_snapshot: Mutex<Option<RefusedSnapshot>>,
     /// Whether the warning that this peer lost acknowledged entries has been logged.
@@ -67,7 +64,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    pub(super) fn new(target: Target, latency: Arc<Latency>, seed: u64, append_max: usize) -> Self {
+    pub(super) fn new(target: Target, latency: Arc<Latency>, seed: u64) -> Self {
         let (addr, clock) = (target.addr.clone(), latency.clock);
         let connection = |class: u64| {
             let seed = seed.wrapping_add(class);
@@ -76,8 +73,6 @@ impl Peer {
         Peer {
             addr,
             connections: [0, 1, 2, 3, 4].map(connection),
-            budget: Mutex::new(Budget::new(append_max)),
-            commits: Mutex::default(),
             faults: AtomicU64::new(0),
             refused_snapshot: Mutex::default(),
             has_lost_entries: AtomicBool::new(false),
@@ -146,13 +141,14 @@ impl Peer {
         self.latency.record(source, self.clock.now() - sent);
     }
 
-    /// Returns whether the connection is closed, or has received nothing for longer than `time`.
-    /// [`Self::silence_limit`] extends `time` for a long path or a slow disk.
-    pub(super) fn is_silent(&self, class: Class, time: Duration) -> bool {
-        let health = self.connection(class).health();
-        let evidence = health.and_then(|(health, _)| health.evidence);
-        let since_heard = evidence.and_then(|evidence| evidence.since_heard);
-        since_heard.is_none_or(|since| since > self.silence_limit(class, time))
+    /// Records a failed call, and closes its connection if the failure requires it.
+    pub(super) fn classify(
+        &self,
+        class: Class,
+        (failure, number): (Failure, Option<u64>),
+    ) -> (Failure, FailureHandling) {
+        let handling = self.connection(class).on_failure(&failure, number);
+        (failure, handling)
     }
 
     pub(super) fn connection(&self, class: Class) -> &Arc<Connection> {
@@ -166,20 +162,33 @@ impl Peer {
         method: u16,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<T, (Failure, Option<u64>)> {
+    ) -> Called<T> {
         let begun = self.clock.now();
         let connection = self.connection(class);
         let opened = connection.client(timeout).await;
         let (client, number) = opened.map_err(|failure| (failure, None))?;
+        let left = timeout.saturating_sub(self.clock.now() - begun);
+        self.call_on(class, (&client, number), method, body, left)
+            .await
+    }
+
+    /// Makes a call on an open connection.
+    pub(super) async fn call_on<T: DeserializeOwned>(
+        &self,
+        class: Class,
+        (client, number): (&RpcClient, u64),
+        method: u16,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Called<T> {
         let called = self.clock.now();
-        let left = timeout.saturating_sub(called - begun);
         let options = CallOptions {
-            timeout: Some(left),
+            timeout: Some(timeout),
             ..CallOptions::default()
         };
         let result = client.call_with(method, body, &options).await;
         let body = result.map_err(|error| {
-            let heard = was_heard(&client, self.clock.now() - called);
+            let heard = was_heard(client, self.clock.now() - called);
             (Failure::of(error, heard), Some(number))
         })?;
         self.decode(class, number, body)
@@ -193,7 +202,7 @@ impl Peer {
         method: u16,
         body: Bytes,
         silence: Duration,
-    ) -> Result<T, (Failure, Option<u64>)> {
+    ) -> Called<T> {
         let opened = self.connection(Class::Control).client(silence).await;
         let (client, number) = opened.map_err(|failure| (failure, None))?;
         let options = CallOptions {
@@ -240,7 +249,7 @@ impl Peer {
         class: Class,
         number: u64,
         body: Bytes,
-    ) -> Result<T, (Failure, Option<u64>)> {
+    ) -> Called<T> {
         match decode_response(body) {
             Ok(Ok(response)) => {
                 self.connection(class).on_response();
@@ -260,53 +269,4 @@ pub(super) fn was_heard(client: &RpcClient, within: Duration) -> bool {
     let evidence = client.health().evidence;
     let since_heard = evidence.and_then(|evidence| evidence.since_heard);
     since_heard.is_some_and(|since| since <= within)
-}
-
-/// The minimum time between two commit notifications. Under load, the next append carries the
-/// commit index sooner, and no notification is needed.
-const NOTIFY_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The commit notification that a peer has not been sent yet. Only the latest is kept.
-#[derive(Debug, Default)]
-pub(super) struct CommitNotifier {
-    pub(super) next: Option<Bytes>,
-    /// Whether anything was committed during the current `NOTIFY_INTERVAL`.
-    is_busy: bool,
-    is_notifying: bool,
-}
-
-impl Peer {
-    /// Sends a commit notification in the background. If it is lost, the next heartbeat carries the
-    /// same commit index.
-    pub(super) fn notify_commit<C: RaftTypeConfig>(
-        self: &Arc<Self>,
-        body: Bytes,
-        timeout: Duration,
-    ) {
-        let mut commits = lock(&self.commits);
-        (commits.next, commits.is_busy) = (Some(body), true);
-        if !std::mem::replace(&mut commits.is_notifying, true) {
-            tokio::spawn(self.clone().run_commit_notifier::<C>(timeout));
-        }
-    }
-
-    async fn run_commit_notifier<C: RaftTypeConfig>(self: Arc<Self>, timeout: Duration) {
-        loop {
-            let next = {
-                let mut commits = lock(&self.commits);
-                commits.is_notifying = std::mem::take(&mut commits.is_busy);
-                if !commits.is_notifying {
-                    return;
-                }
-                commits.next.take()
-            };
-            let delay = tokio::time::sleep(NOTIFY_INTERVAL);
-            if let Some(body) = next {
-                // Ignore the result, because heartbeats detect an unresponsive peer.
-                let result = self.call(Class::Control, APPEND, body, timeout).await;
-                let _: Result<AppendEntriesResponse<C::NodeId>, _> = result;
-            }
-            delay.await;
-        }
-    }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aqueduct_rpc::msg::Hello;
-use openraft::{Raft, RaftTypeConfig, ServerState};
+use openraft::ServerState;
 use tokio::task::JoinSet;
 
 use super::peer::{Class, Peer};
@@ -15,12 +15,14 @@ use super::{RaftNet, Shared, lock};
 use crate::admission::Activity;
 use crate::gate::{Gate, encode_id};
 use crate::identify::Identifier;
+use crate::monitor::Monitor;
 use crate::refusal::Refusal;
+use crate::types::{NetTypes, RaftOf};
 
 /// How often a leader collects and distributes the log positions of its followers.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 
-impl<C: RaftTypeConfig> RaftNet<C> {
+impl<C: NetTypes> RaftNet<C> {
     /// Waits until a peer shows that this node's data contradicts the cluster's records.
     ///
     /// The node then exchanges no more Raft messages, and its Raft is shut down. This never
@@ -121,7 +123,7 @@ impl<C: RaftTypeConfig> RaftNet<C> {
     }
 }
 
-impl<C: RaftTypeConfig> Shared<C> {
+impl<C: NetTypes> Shared<C> {
     pub(super) fn gate(&self) -> Option<&Gate> {
         self.identifier.as_ref().map(|identifier| &identifier.gate)
     }
@@ -143,10 +145,10 @@ impl<C: RaftTypeConfig> Shared<C> {
 /// While this node leads, distributes its records of the nodes' data directories (the ledger) to
 /// its peers. Shuts Raft down if a peer refuses this node's data, or if the log fails. openraft
 /// would notice that only at its next write.
-pub(super) async fn supervise<C: RaftTypeConfig>(
+pub(super) async fn supervise<C: NetTypes>(
     net: RaftNet<C>,
     identifier: Arc<Identifier>,
-    raft: Raft<C>,
+    raft: RaftOf<C>,
 ) {
     tokio::select! {
         () = gossip(&net.shared, &identifier, &raft) => {}
@@ -155,13 +157,13 @@ pub(super) async fn supervise<C: RaftTypeConfig>(
     }
 }
 
-async fn gossip<C: RaftTypeConfig>(shared: &Shared<C>, identifier: &Identifier, raft: &Raft<C>) {
-    let (gate, mut metrics) = (&identifier.gate, raft.server_metrics());
+async fn gossip<C: NetTypes>(shared: &Shared<C>, identifier: &Identifier, raft: &RaftOf<C>) {
+    let (gate, mut monitor) = (&identifier.gate, Monitor::of(raft));
     // Run the IDENTIFY exchanges concurrently, so that an unresponsive peer does not delay the
     // others. Each exchange ends within its own timeout.
     let mut exchanges = JoinSet::new();
     loop {
-        let server = metrics.borrow_and_update().clone();
+        let server = monitor.server().clone();
         let membership = server.membership_config.membership();
         let members: BTreeSet<_> = membership.nodes().map(|(id, _)| encode_id(id)).collect();
         gate.prune(&members);
@@ -181,7 +183,7 @@ async fn gossip<C: RaftTypeConfig>(shared: &Shared<C>, identifier: &Identifier, 
         }
         while exchanges.try_join_next().is_some() {}
         tokio::select! {
-            changed = metrics.changed() => if changed.is_err() { return },
+            changed = monitor.changed() => if changed.is_none() { return },
             () = gate.changed.notified() => {}
             () = tokio::time::sleep(GOSSIP_INTERVAL) => {}
         }

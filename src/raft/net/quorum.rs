@@ -3,44 +3,34 @@
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
-use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
-use openraft::{LogId, Raft, RaftTypeConfig, ServerState, Vote};
-use tokio::sync::watch;
+use openraft::ServerState;
 
-pub(super) struct Quorum<C: RaftTypeConfig> {
-    data: watch::Receiver<RaftDataMetrics<C::NodeId>>,
-    server: watch::Receiver<RaftServerMetrics<C::NodeId, C::Node>>,
-    wait: QuorumWait<Vote<C::NodeId>>,
+use crate::monitor::Monitor;
+use crate::types::NetTypes;
+
+pub(super) struct Quorum<C: NetTypes> {
+    pub(super) monitor: Monitor<C>,
+    wait: QuorumWait<C::LeaderId>,
 }
 
-impl<C: RaftTypeConfig> Quorum<C> {
-    pub(super) fn of(raft: &Raft<C>) -> Self {
-        Quorum {
-            data: raft.data_metrics(),
-            server: raft.server_metrics(),
-            wait: QuorumWait(None),
-        }
-    }
-
-    /// Returns the last entry that this leader knows a follower to have.
-    pub(super) fn matched(&self, id: &C::NodeId) -> Option<LogId<C::NodeId>> {
-        self.data.borrow().replication.as_ref()?.get(id)?.clone()
+impl<C: NetTypes> Quorum<C> {
+    pub(super) fn new(monitor: Monitor<C>) -> Self {
+        let wait = QuorumWait(None);
+        Quorum { monitor, wait }
     }
 
     /// Returns the time since a quorum last responded. If no quorum has responded yet, returns the
     /// time since this node began to wait for one. Returns `None` if this node is not the leader.
     pub(super) fn since(&mut self, now: Time) -> Option<Duration> {
-        let since_ack = self.data.borrow().millis_since_quorum_ack;
-        let server = self.server.borrow();
-        let leader_vote = (server.state == ServerState::Leader).then(|| server.vote.clone());
-        let since_ack = since_ack.map(Duration::from_millis);
-        self.wait.since(now, leader_vote, since_ack)
+        let (since_ack, server) = (self.monitor.since_quorum(), self.monitor.server());
+        let leader = (server.state == ServerState::Leader).then(|| server.vote.leader_id.clone());
+        self.wait.since(now, leader, since_ack)
     }
 }
 
 /// Records when a leader began to wait for its first response from a quorum, along with the
 /// leader's vote. This wait occurs after an election and after adding voters. During it, openraft's
-/// `millis_since_quorum_ack` metric is `None`.
+/// `last_quorum_acked` metric is `None`.
 #[derive(Debug)]
 struct QuorumWait<V>(Option<(V, Time)>);
 

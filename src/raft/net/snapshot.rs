@@ -9,12 +9,15 @@ use std::time::Duration;
 use aqueduct_rpc::msg::tokio::{BodyReader, BodyWriter, RpcClient};
 use aqueduct_rpc::msg::{CallOptions, RpcError};
 use bytes::{BufMut, Bytes};
-use openraft::{NodeId, RaftTypeConfig, Snapshot, StorageError, StorageIOError, Vote};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt};
+use openraft::StorageError;
+use openraft::errors::ErrorSource;
+use openraft::type_config::alias::SnapshotOf;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt};
 use tokio::time::timeout;
 
 use super::failure::Failure;
 use super::peer::was_heard;
+use crate::types::{NetTypes, SnapshotData};
 use crate::wire::{Header, SNAPSHOT, Trailer};
 
 /// The size of one chunk and one read. Each file read runs on another thread, and this size
@@ -40,42 +43,40 @@ pub(super) struct SendOptions {
 
 /// An error from sending a snapshot.
 #[derive(Debug)]
-pub(super) enum SendError<N: NodeId> {
+pub(super) enum SendError<C: NetTypes> {
     /// The local snapshot cannot be read.
-    Storage(Box<StorageError<N>>),
+    Storage(Box<StorageError<C>>),
     /// The call failed. The `u64`, if any, identifies which connection to the peer it used.
     Call(Failure, Option<u64>),
 }
 
 /// Sends a snapshot, and returns the encoded response.
-pub(super) async fn send<C: RaftTypeConfig>(
+pub(super) async fn send<C: NetTypes>(
     client: &RpcClient,
     sending: SendOptions,
-    vote: Vote<C::NodeId>,
-    snapshot: Snapshot<C>,
-) -> Result<Bytes, SendError<C::NodeId>>
-where
-    C::SnapshotData: AsyncRead + AsyncSeek + Unpin,
-{
+    vote: C::Vote,
+    snapshot: SnapshotOf<C, SnapshotData<C>>,
+) -> Result<Bytes, SendError<C>> {
     let call = client.call_streaming(SNAPSHOT, &CallOptions::default());
     let (writer, reader) = call.map_err(|error| SendError::Call(Failure::of(error, true), None))?;
     // Each 16 KiB frame that is sent counts as progress, so a 10 s timeout needs only 13 kbit/s.
     let mut writer = writer.with_timeout(sending.idle);
     let signature = snapshot.meta.signature();
     let unreadable = |error: io::Error| {
-        let error = StorageIOError::read_snapshot(Some(signature.clone()), &error);
-        SendError::Storage(Box::new(error.into()))
+        let error =
+            StorageError::read_snapshot(Some(signature.clone()), ErrorSource::from_error(&error));
+        SendError::Storage(Box::new(error))
     };
     let header = encode_preamble(sending.header, &(&vote, &snapshot.meta))
         .map_err(|error| unreadable(io::Error::other(error)))?;
     let mut data = snapshot.snapshot;
     data.seek(SeekFrom::Start(0)).await.map_err(&unreadable)?;
-    tracing::debug!(id = snapshot.meta.snapshot_id, "sending a snapshot");
+    tracing::debug!(meta = %snapshot.meta, "sending a snapshot");
     let sent = write_body(&mut writer, header.into(), &mut data).await;
     let sent = sent.map_err(&unreadable)?;
     let limit = match &sent {
         Ok(()) => {
-            tracing::debug!(id = snapshot.meta.snapshot_id, "sent a snapshot");
+            tracing::debug!(meta = %snapshot.meta, "sent a snapshot");
             writer.finish();
             sending.install
         }

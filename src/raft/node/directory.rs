@@ -1,5 +1,6 @@
 //! The layout of a node's directory, and how it is opened.
 
+use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,13 +16,14 @@ use super::format::Format;
 use super::state::State;
 use super::store::{Auditor, Store, Types, read};
 use crate::audit::Audit;
-use crate::durable::{create_directory, retry_while_busy, sync_name};
+use crate::directory::{self, DirectoryError};
+use crate::durable::{retry_while_busy, sync_name};
 use crate::identity::PeerIdentity;
 use crate::local::StartError;
 use crate::log::{OpenError, RedbLog};
 use crate::machine::Versions;
 use crate::private::make_private;
-use crate::restore::{LOG, SAVED, STATE, UNFINISHED};
+use crate::restore::{LOG, SAVED, STATE};
 use crate::schema::{InUse, Schema};
 use crate::snapshots::{CURRENT, SnapshotDir};
 
@@ -48,8 +50,6 @@ pub(super) async fn open(
         Some(log) => log,
         None => open_log(&config.directory, &me).await.map_err(unusable)?,
     };
-    // Commands are checked before they are proposed.
-    log.checks_entries = false;
     let logged = newest_logged_version(&mut log).await.map_err(unusable)?;
     let (cluster, owned, schema) = (me.cluster, config.clone(), schema.clone());
     let format = Format { cluster, versions };
@@ -109,7 +109,7 @@ fn load(
     let auditor = Auditor::new(Audit::open(log.checksums().as_deref())?, schema.layouts());
     let schema = schema.adopt(log.schema().as_deref(), InUse { state, commands })?;
     let state = head.map_or_else(|| Ok(State::new(&format.versions)), |it| format.decode(it));
-    let state = (state.map_err(in_snapshot)?, bytes.map_or(0, |it| it.len()));
+    let state = state.map_err(in_snapshot)?;
     let store = Arc::new(Store::new(config, format, (log, files), state, auditor));
     Ok(Opened { store, schema })
 }
@@ -130,27 +130,28 @@ pub(super) fn start_error(directory: &Path, error: StartError) -> NodeError {
 async fn open_log(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, String> {
     let open = || {
         let (directory, me) = (directory.to_owned(), me.clone());
-        let opening = tokio::task::spawn_blocking(move || open_log_once(&directory, &me));
+        let opening = tokio::task::spawn_blocking(move || {
+            directory::open_log(&directory, &me, || {
+                Ok::<_, Infallible>(directory.join(STATE).exists())
+            })
+        });
         async { opening.await.map_err(io::Error::other)? }
     };
-    let opened = retry_while_busy(open, |error| matches!(error, OpenError::InUse)).await;
-    opened.map_err(|error| match error {
-        OpenError::WrongCluster { .. } => "it belongs to another cluster or state machine".into(),
-        OpenError::WrongNode { .. } => "it belongs to another node ID".into(),
-        OpenError::Io(error) => error.to_string(),
-        error => error.to_string(),
-    })
-}
-
-fn open_log_once(directory: &Path, me: &PeerIdentity) -> Result<RedbLog<Types>, OpenError> {
-    if directory.join(UNFINISHED).try_exists()? {
-        return Err(io::Error::other("a restore or a recovery was interrupted; repeat it").into());
-    }
-    create_directory(directory)?;
-    let path = directory.join(LOG);
-    let has_log = path.metadata().is_ok_and(|it| it.len() > 0);
-    if !has_log && directory.join(STATE).exists() {
-        return Err(io::Error::other(format!("it has `{STATE}`, but `{LOG}` is missing")).into());
-    }
-    RedbLog::open(path, me)
+    let is_busy = |error: &_| matches!(error, DirectoryError::Log(OpenError::InUse));
+    retry_while_busy(open, is_busy)
+        .await
+        .map_err(|error| match error {
+            DirectoryError::Unfinished => {
+                "a restore or a recovery was interrupted; repeat it".into()
+            }
+            DirectoryError::MissingLog => format!("it has `{STATE}`, but `{LOG}` is missing"),
+            DirectoryError::Log(OpenError::WrongCluster { .. }) => {
+                "it belongs to another cluster or state machine".into()
+            }
+            DirectoryError::Log(OpenError::WrongNode { .. }) => {
+                "it belongs to another node ID".into()
+            }
+            DirectoryError::Log(OpenError::Io(error)) => error.to_string(),
+            DirectoryError::Log(error) => error.to_string(),
+        })
 }

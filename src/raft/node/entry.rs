@@ -3,17 +3,13 @@
 use std::fmt;
 
 use bytes::Bytes;
-use openraft::entry::{FromAppData, RaftEntry, RaftPayload};
-use openraft::{BasicNode, LogId, Membership, RaftLogId};
+use openraft::entry::RaftPayload;
 use serde::{Deserialize, Serialize};
 
+use crate::leader_mode::{CommittedLeaderId, Membership};
 use crate::machine::Response;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Entry {
-    pub(super) log_id: LogId<u64>,
-    pub(super) payload: Payload,
-}
+pub(super) type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 
 /// The first three variants are encoded as those of openraft's own entry, which every release reads.
 /// Each later variant is a version of the format.
@@ -22,7 +18,7 @@ pub(super) enum Payload {
     Blank,
     /// A command of version 0 of the state machine, without a session.
     Bare(Bytes),
-    Membership(Membership<u64, BasicNode>),
+    Membership(Membership),
     V1(Operation),
 }
 
@@ -118,50 +114,37 @@ impl From<Command> for Payload {
     }
 }
 
-impl RaftPayload<u64, BasicNode> for Entry {
-    fn is_blank(&self) -> bool {
-        matches!(self.payload, Payload::Blank)
+impl RaftPayload for Payload {
+    type D = Payload;
+    type Membership = Membership;
+
+    fn blank() -> Self {
+        Payload::Blank
     }
 
-    fn get_membership(&self) -> Option<&Membership<u64, BasicNode>> {
-        match &self.payload {
-            Payload::Membership(members) => Some(members),
+    fn with_normal(self, payload: Payload) -> Self {
+        payload
+    }
+
+    fn with_membership(self, members: Membership) -> Self {
+        Payload::Membership(members)
+    }
+
+    fn get_membership(&self) -> Option<Membership> {
+        match self {
+            Payload::Membership(members) => Some(members.clone()),
             _ => None,
         }
     }
 }
 
-impl RaftLogId<u64> for Entry {
-    fn get_log_id(&self) -> &LogId<u64> {
-        &self.log_id
-    }
-
-    fn set_log_id(&mut self, log_id: &LogId<u64>) {
-        self.log_id = *log_id;
-    }
-}
-
-impl RaftEntry<u64, BasicNode> for Entry {
-    fn new_blank(log_id: LogId<u64>) -> Self {
-        let payload = Payload::Blank;
-        Entry { log_id, payload }
-    }
-
-    fn new_membership(log_id: LogId<u64>, members: Membership<u64, BasicNode>) -> Self {
-        let payload = Payload::Membership(members);
-        Entry { log_id, payload }
-    }
-}
-
-impl FromAppData<Payload> for Entry {
-    fn from_app_data(payload: Payload) -> Self {
-        let log_id = LogId::default();
-        Entry { log_id, payload }
-    }
-}
-
-impl fmt::Display for Entry {
+/// It shows no command, because openraft logs entries.
+impl fmt::Display for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.log_id.fmt(f)
+        f.write_str(match self {
+            Payload::Blank => "blank",
+            Payload::Membership(_) => "membership",
+            Payload::Bare(_) | Payload::V1(_) => "operation",
+        })
     }
 }

@@ -98,7 +98,7 @@ impl Leading {
         permit: OwnedSemaphorePermit,
     ) -> Result<Outcome, RequestError> {
         self.check_leading()?;
-        let proposal = Proposal::make(&self.local.raft, payload).await;
+        let proposal = Proposal::make(&self.local.raft, &self.local.monitor, payload).await;
         let proposal = proposal.map_err(RequestError::stopped)?;
         // The entry keeps its part of the window even if the caller stops waiting.
         let waiting = tokio::spawn(async move {
@@ -123,7 +123,7 @@ impl Leading {
         }
         check_known(&self.store.format.versions, needs)?;
         let (mut stage, mut obstacle) = (self.store.stage.subscribe(), self.obstacle.subscribe());
-        let mut term = Term::current(&self.local.raft);
+        let term = Term::current(&self.local.monitor);
         let reached = term.wait(async {
             let is_short = |it: &Option<(Stage, _)>| it.as_ref().is_some_and(|it| it.0 < needs);
             tokio::select! {

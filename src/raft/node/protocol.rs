@@ -89,7 +89,7 @@ pub(super) fn parse_proposal(versions: &Versions, body: &[u8]) -> Result<Payload
 /// If such a proposal cannot be applied.
 pub fn apply_proposals<'a, S: StateMachine>(proposals: impl Iterator<Item = &'a [u8]>) {
     let versions = Versions::of::<S>();
-    let (mut state, mut log_id) = (State::new(&versions), openraft::LogId::default());
+    let (mut state, mut log_id) = (State::new(&versions), crate::leader_mode::log_id(0, 0, 0));
     for body in proposals {
         let _ = (
             Postcard.decode::<Reply<Outcome>>(body),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{ClientConfig, Codec, Hello, Postcard, RpcError};
 use bytes::Bytes;
-use openraft::{BasicNode, RaftLogReader, StoredMembership};
+use openraft::RaftLogReader;
 
 use super::backup::{Backup, MAGIC};
 use super::config::NodeConfig;
@@ -22,12 +22,13 @@ use super::store::Types;
 use crate::applied::Applied;
 use crate::backup::Magic;
 use crate::identity::PeerIdentity;
+use crate::leader_mode::StoredMembership;
 use crate::local::LocalNode;
 use crate::log::RedbLog;
 use crate::machine::Versions;
 use crate::restore::{self, LOG, Probe, Restorable, Restored, Source, Survivor, create_snapshot};
 use crate::sessions::Sessions;
-use crate::wire::wire_version;
+use crate::wire::WIRE_VERSION;
 
 /// How long another member may take to connect, and again to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -127,9 +128,9 @@ impl Restorable for Node<'_> {
     async fn salvage(&self) -> Result<(Backup, RedbLog<Types>), RestoreError> {
         let (config, versions) = (self.config, &self.versions);
         let opened = directory::open(config, versions.clone(), &versions.schema(), None).await;
-        let Opened { mut store, schema } = opened.map_err(RestoreError::Node)?;
+        let Opened { store, schema } = opened.map_err(RestoreError::Node)?;
         let mut log = store.log.clone();
-        let next = LocalNode::check_log(&mut log, &mut store).await;
+        let next = LocalNode::check_log(&mut log, &store).await;
         let next =
             next.map_err(|it| RestoreError::Node(directory::start_error(&config.directory, it)))?;
         let entries = log.try_get_log_entries(next..).await;
@@ -150,7 +151,7 @@ impl Restorable for Node<'_> {
             let hello = Hello {
                 cluster: self.me.cluster,
                 node: self.me.node.clone(),
-                wire: wire_version::<u64>(),
+                wire: WIRE_VERSION,
                 ..Hello::default()
             };
             let config = ClientConfig {
@@ -170,7 +171,7 @@ impl Restorable for Node<'_> {
     async fn create(
         &self,
         content: Backup,
-        members: StoredMembership<u64, BasicNode>,
+        members: StoredMembership,
     ) -> Result<((), RedbLog<Types>), RestoreError> {
         let last = *members.log_id();
         let state = State {

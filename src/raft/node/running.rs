@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use aqueduct_net::tokio::Endpoint;
 use aqueduct_rpc::msg::ServerConfig;
-use openraft::BasicNode;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -120,7 +119,6 @@ impl Running {
         })?;
         let saved = local.log.save_schema(opened.schema).await;
         saved.map_err(NodeError::failed)?;
-        let raft = local.raft.clone();
         let leading = Arc::new(Leading::new(local, store, program, config.timeout));
         tasks.spawn(audit::run(leading.clone()));
         tasks.spawn(leading.clone().upgrade_cluster());
@@ -129,17 +127,13 @@ impl Running {
             ..net.server_config()
         };
         let service = NodeService::new(leading.clone());
-        let server = RaftServer::start(listener, net.hello(), limits, service);
+        let server = leading.local.serve(listener, limits, service);
         let founder = config.members.keys().next().copied().unwrap_or(id);
         if founder == id {
-            let members = config
-                .members
-                .iter()
-                .map(|(id, it)| (*id, BasicNode::new(it)));
-            let members = members.collect();
+            let initializing = leading.local.initialize(config.members.clone());
             // This fails only if Raft stops, which `failure` reports.
-            tasks.spawn(async move { drop(net.initialize(&raft, members).await) });
-        } else if raft.data_metrics().borrow().last_log.is_none() {
+            tasks.spawn(async move { drop(initializing.await) });
+        } else if leading.local.monitor.data().last_log.is_none() {
             tracing::info!(
                 "waiting for node {founder} to create the cluster, or to be added to it"
             );
@@ -169,8 +163,7 @@ impl Running {
     pub(super) fn shutdown(self: Arc<Self>) -> Boxed<'static, Result<(), NodeError>> {
         let (endpoint, runtime) = (self.endpoint.clone(), self.runtime.clone());
         let closing = async move {
-            self.leading.local.hand_over().await;
-            let mut closing = self.leading.local.stop().await;
+            let mut closing = self.leading.local.shutdown().await;
             // A state machine that has failed reports that below.
             let _ = self.leading.store.seal().await;
             let mismatch = self.leading.store.mismatch();

@@ -91,7 +91,7 @@ impl NodeService {
 
     fn status(&self) -> Survivor {
         let local = &self.leading.local;
-        let last = local.raft.data_metrics().borrow().last_log;
+        let last = local.monitor.data().last_log;
         Survivor {
             id: local.id,
             founding_id: local.net.founding_id(),

@@ -1,4 +1,4 @@
-//! [`Store`]: openraft's state machine, with the state in memory and its snapshot on disk.
+//! [`Store`]: a node's replicated state, with the state in memory and its snapshot on disk.
 //!
 //! It applies commands and handles snapshots on blocking threads, so that the application's code
 //! cannot delay heartbeats. Queries run on the application's own threads.
@@ -10,12 +10,6 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::sync::Arc;
 
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    BasicNode, LogId, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError, StorageIOError,
-    StoredMembership,
-};
-use portable_atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::{Mutex, OwnedMappedMutexGuard, OwnedMutexGuard, watch};
 
 pub(super) use self::audited::Auditor;
@@ -26,16 +20,24 @@ use super::format::Format;
 use super::state::State;
 use crate::applied::Applied;
 use crate::durable::DiskFailure;
-use crate::local::{BasicTypes, LocalStore};
+use crate::leader_mode::LeaderId;
+use crate::local::BasicTypes;
 use crate::log::RedbLog;
-use crate::snapshots::{SnapshotDir, TempFile, Transfer};
+use crate::replicated::{Adapter, Replicated, run_blocking};
+use crate::snapshots::SnapshotDir;
+use crate::types::NetTypes;
 use crate::wire::META_BYTES_MAX;
 
-openraft::declare_raft_types!(pub(super) Types: D = Payload, R = entry::Outcome, Entry = Entry, SnapshotData = Transfer<State>);
+openraft::declare_raft_types!(pub(super) Types: D = Payload, R = entry::Outcome, LeaderId = LeaderId, Payload = Payload);
 
-impl BasicTypes for Types {}
+impl NetTypes for Types {
+    type Machine = Adapter<Arc<Store>>;
+}
 
-type Outcome<T> = Result<T, StorageError<u64>>;
+impl BasicTypes for Types {
+    type Store = Arc<Store>;
+}
+
 pub(super) type StateGuard = OwnedMappedMutexGuard<Option<State>, State>;
 
 pub(super) struct Store {
@@ -46,19 +48,17 @@ pub(super) struct Store {
     pub(super) format: Format,
     /// The stage of `state`.
     pub(super) stage: watch::Sender<Stage>,
-    snapshot_bytes: AtomicU64,
     received_bytes_max: u64,
     /// Its file lock keeps a restarted node out for as long as a thread may publish a snapshot.
     pub(super) log: RedbLog<Types>,
 }
 
 impl Store {
-    /// `snapshot_bytes` is the size of the snapshot that `state` came from, or 0.
     pub(super) fn new(
         config: &NodeConfig,
         format: Format,
         (log, files): (RedbLog<Types>, SnapshotDir),
-        (state, snapshot_bytes): (State, usize),
+        state: State,
         auditor: Auditor,
     ) -> Self {
         files.on_found(state.applied.index());
@@ -68,7 +68,6 @@ impl Store {
             auditor,
             files: Arc::new(files),
             format,
-            snapshot_bytes: AtomicU64::new(snapshot_bytes as u64),
             received_bytes_max: config.snapshot_bytes_max,
             log,
         }
@@ -77,18 +76,6 @@ impl Store {
     pub(super) async fn state(&self) -> io::Result<StateGuard> {
         let state = OwnedMutexGuard::try_map(lock_while_polled(&self.state).await, Option::as_mut);
         state.map_err(|_| self.mismatch().map_or_else(has_failed, io::Error::other))
-    }
-
-    /// Runs `work` on a blocking thread. An error or a panic stops Raft.
-    async fn run<T: Send + 'static>(
-        self: &Arc<Self>,
-        work: impl FnOnce(Arc<Self>) -> io::Result<T> + Send + 'static,
-    ) -> Outcome<T> {
-        let store = Arc::clone(self);
-        let done = tokio::task::spawn_blocking(|| work(store)).await;
-        let failed =
-            |it| io::Error::other(format!("the state machine's code did not return: {it}"));
-        done.map_err(failed).flatten().map_err(fatal)
     }
 
     fn apply_all(&self, entries: Vec<Entry>) -> io::Result<Vec<entry::Outcome>> {
@@ -123,151 +110,73 @@ impl Store {
     pub(super) fn copy(&self) -> io::Result<State> {
         self.state.blocking_lock().clone().ok_or_else(has_failed)
     }
-
-    fn build(&self, state: State) -> io::Result<Snapshot<Types>> {
-        let (applied, unfinished) = (state.applied.clone(), self.files.begin()?);
-        self.format
-            .write(state, &unfinished.file)
-            .map_err(|error| {
-                io::Error::other(format!(
-                    "cannot take a snapshot, but the log is intact: {error}"
-                ))
-            })?;
-        self.publish(&unfinished, &applied)?;
-        self.to_send(self.files.duplicate(&unfinished)?, applied)
-    }
-
-    fn receive(&self, unfinished: &TempFile) -> io::Result<State> {
-        let (bytes, max) = (unfinished.file.metadata()?.len(), self.received_bytes_max);
-        if bytes > max {
-            let why = format!("it has {bytes} bytes, and `snapshot_bytes_max` is {max}");
-            return Err(io::Error::other(why));
-        }
-        let bytes = read(&unfinished.file, max)?;
-        let state = self.format.decode(self.format.verify(&bytes)?)?;
-        self.publish(unfinished, &state.applied)?;
-        Ok(state)
-    }
-
-    fn publish(&self, unfinished: &TempFile, applied: &Applied) -> io::Result<()> {
-        self.snapshot_bytes
-            .store(unfinished.file.metadata()?.len(), Relaxed);
-        self.files.publish(unfinished, applied.index())
-    }
-
-    /// Returns the current snapshot. One that is lost or corrupt is built again.
-    fn current(&self) -> io::Result<Option<Snapshot<Types>>> {
-        if self.snapshot_bytes.load(Relaxed) == 0 {
-            return Ok(None);
-        }
-        if let Some(file) = self.files.current()?.filter(|_| !self.files.is_corrupt())
-            && let Ok(head) = self.format.head(&read(&file, META_BYTES_MAX as u64)?)
-        {
-            return self.to_send(file, head.applied).map(Some);
-        }
-        self.build(self.copy()?).map(Some)
-    }
-
-    fn to_send(&self, file: File, applied: Applied) -> io::Result<Snapshot<Types>> {
-        Ok(Snapshot {
-            meta: applied.into_meta(),
-            snapshot: Box::new(Transfer::to_send(file, Arc::clone(&self.files))?),
-        })
-    }
 }
 
-impl LocalStore<Types> for Arc<Store> {
-    /// The state's size is known only from its last snapshot.
-    fn state_bytes(&self) -> u64 {
-        self.snapshot_bytes()
+impl Replicated for Arc<Store> {
+    type Entry = Entry;
+    type Reply = entry::Outcome;
+    type Frozen = State;
+    type Loaded = State;
+
+    async fn applied(&self) -> io::Result<Applied> {
+        Ok(self.state().await?.applied.clone())
     }
 
-    fn snapshot_bytes(&self) -> u64 {
-        self.snapshot_bytes.load(Relaxed)
-    }
-
-    fn disk_failure(&self) -> DiskFailure {
-        self.log.disk_failure()
-    }
-
-    fn files(&self) -> Arc<SnapshotDir> {
-        self.files.clone()
-    }
-}
-
-impl RaftStateMachine<Types> for Arc<Store> {
-    type SnapshotBuilder = Builder;
-
-    async fn applied_state(
-        &mut self,
-    ) -> Outcome<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
-        let applied = self.state().await.map_err(fatal)?.applied.clone();
-        Ok((applied.last, applied.members))
-    }
-
-    async fn apply<I>(&mut self, entries: I) -> Outcome<Vec<entry::Outcome>>
-    where
-        I: IntoIterator<Item = Entry> + Send,
-    {
-        let entries = Vec::from_iter(entries);
-        let outcomes = self.run(|store| store.apply_all(entries)).await;
+    async fn apply(&self, entries: Vec<Entry>) -> io::Result<Vec<entry::Outcome>> {
+        let store = self.clone();
+        let outcomes = run_blocking(move || store.apply_all(entries)).await;
         self.save_mismatch().await;
         outcomes
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        let state = self.run(|store| store.copy()).await;
-        Builder {
-            store: Arc::clone(self),
-            state: Mutex::new(Some(state)),
+    fn freeze(&self) -> io::Result<State> {
+        self.copy()
+    }
+
+    fn write_snapshot(&self, state: State, to: &File) -> io::Result<Applied> {
+        let applied = state.applied.clone();
+        let failed = |error| format!("cannot take a snapshot, but the log is intact: {error}");
+        let written = self.format.write(state, to);
+        written
+            .map(|()| applied)
+            .map_err(|it| io::Error::other(failed(it)))
+    }
+
+    fn snapshot_position(&self, from: &File) -> io::Result<Applied> {
+        Ok(self
+            .format
+            .head(&read(from, META_BYTES_MAX as u64)?)?
+            .applied)
+    }
+
+    fn read_snapshot(&self, from: &File) -> io::Result<(u64, State)> {
+        let (bytes, max) = (from.metadata()?.len(), self.received_bytes_max);
+        if bytes > max {
+            let why = format!("it has {bytes} bytes, and `snapshot_bytes_max` is {max}");
+            return Err(io::Error::other(why));
         }
+        let state = self.format.decode(self.format.verify(&read(from, max)?)?)?;
+        Ok((state.applied.index(), state))
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Outcome<Box<Transfer<State>>> {
-        let begun = self.run(|store| {
-            Transfer::to_receive(Arc::clone(&store.files), move |unfinished| {
-                store.receive(&unfinished)
-            })
-        });
-        begun.await.map(Box::new)
+    fn install(&self, state: State) -> io::Result<()> {
+        let mut slot = self.state.blocking_lock();
+        self.auditor.lock().on_installed(state.applied.index());
+        self.put(&mut slot, state);
+        Ok(())
     }
 
-    async fn install_snapshot(
-        &mut self,
-        _: &SnapshotMeta<u64, BasicNode>,
-        snapshot: Box<Transfer<State>>,
-    ) -> Outcome<()> {
-        let state = snapshot.into_state().await.map_err(fatal)?;
-        let installed = self.run(|store| {
-            let mut slot = store.state.blocking_lock();
-            store.auditor.lock().on_installed(state.applied.index());
-            store.put(&mut slot, state);
-            Ok(())
-        });
-        installed.await
+    fn files(&self) -> &Arc<SnapshotDir> {
+        &self.files
     }
 
-    async fn get_current_snapshot(&mut self) -> Outcome<Option<Snapshot<Types>>> {
-        self.run(|store| store.current()).await
+    /// The state's size is known only from its last snapshot.
+    fn state_bytes(&self) -> u64 {
+        self.files.current_bytes()
     }
-}
 
-/// Builds one snapshot. The state is copied beforehand, because openraft requires that a snapshot
-/// include only entries whose application it has seen.
-pub(super) struct Builder {
-    store: Arc<Store>,
-    /// The mutex only makes the state `Sync`.
-    state: Mutex<Option<Outcome<State>>>,
-}
-
-impl RaftSnapshotBuilder<Types> for Builder {
-    async fn build_snapshot(&mut self) -> Outcome<Snapshot<Types>> {
-        let state = self
-            .state
-            .get_mut()
-            .take()
-            .expect("a builder is used once")?;
-        self.store.run(|store| store.build(state)).await
+    fn disk_failure(&self) -> DiskFailure {
+        self.log.disk_failure()
     }
 }
 
@@ -281,8 +190,4 @@ pub(super) fn read(mut file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
 
 fn has_failed() -> io::Error {
     io::Error::other("the state machine has failed")
-}
-
-fn fatal(error: io::Error) -> StorageError<u64> {
-    StorageIOError::write_state_machine(openraft::AnyError::error(error)).into()
 }

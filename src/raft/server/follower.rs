@@ -4,9 +4,11 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openraft::{LogIdOptionExt, Raft, RaftTypeConfig};
+use openraft::LogIdOptionExt;
 
 use crate::log::LogHandle;
+use crate::monitor::Monitor;
+use crate::types::NetTypes;
 use crate::wire::{Fault, FaultKind};
 
 /// Further entries wait while more than this is committed but not applied. openraft holds all of those
@@ -32,17 +34,17 @@ impl Follower {
     }
 
     /// Waits until the state machine has caught up enough for more entries.
-    pub(super) async fn room<C: RaftTypeConfig>(&self, raft: &Raft<C>) -> Result<(), Fault> {
-        let (Some(log), mut metrics) = (&self.log, raft.data_metrics()) else {
+    pub(super) async fn room<C: NetTypes>(&self, monitor: &Monitor<C>) -> Result<(), Fault> {
+        let Some(log) = &self.log else {
             return Ok(());
         };
         loop {
-            let next = metrics.borrow_and_update().last_applied.next_index();
+            let next = monitor.data().last_applied.next_index();
             if log.committed_bytes_from(next) <= UNAPPLIED_BYTES_MAX {
                 return Ok(());
             }
-            let applying = metrics.wait_for(|it| it.last_applied.next_index() > next);
-            if !matches!(tokio::time::timeout(WAIT_MAX, applying).await, Ok(Ok(_))) {
+            let applying = monitor.until_data(|it| it.last_applied.next_index() > next);
+            if !matches!(tokio::time::timeout(WAIT_MAX, applying).await, Ok(Some(()))) {
                 let text = "the state machine has not applied the earlier entries";
                 return Err(Fault::new(FaultKind::CatchingUp, text));
             }

@@ -1,41 +1,44 @@
 //! [`Group`]: one Raft group, and the checks that its requests must pass.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aqueduct_rpc::msg::Hello;
-use openraft::metrics::RaftDataMetrics;
-use openraft::{LogId, NodeId, Raft, RaftTypeConfig, Vote};
-use tokio::sync::watch;
+use openraft::LogId;
+use openraft::type_config::alias::LogIdOf;
+use openraft::vote::RaftCommittedLeaderId;
 use tokio::task::JoinSet;
 
-use super::ahead::EarlyAppends;
 use super::follower::Follower;
 use crate::identify::Identifier;
+use crate::monitor::Monitor;
 use crate::refusal::RefusalCause;
+use crate::types::{NetTypes, RaftOf};
 use crate::wire::{Fault, FaultKind};
+
+/// After this time, an append goes to Raft without its predecessor, which may never arrive.
+const PREDECESSOR_WAIT: Duration = Duration::from_secs(2);
 
 /// The object that compares a group's records of data directories with peers (IDENTIFY), and the
 /// background task that lives as long as the group is served.
 pub(crate) type Protection = (Arc<Identifier>, JoinSet<()>);
 
-pub(super) struct Group<C: RaftTypeConfig> {
-    pub(super) raft: Arc<Raft<C>>,
-    pub(super) early: EarlyAppends<C>,
+pub(super) struct Group<C: NetTypes> {
+    pub(super) raft: RaftOf<C>,
     pub(super) follower: Arc<Follower>,
-    data: watch::Receiver<RaftDataMetrics<C::NodeId>>,
+    pub(super) monitor: Monitor<C>,
     protection: Option<Protection>,
 }
 
-impl<C: RaftTypeConfig> Group<C> {
+impl<C: NetTypes> Group<C> {
     pub(super) fn new(
-        raft: Arc<Raft<C>>,
+        raft: RaftOf<C>,
         protection: Option<Protection>,
         follower: Arc<Follower>,
     ) -> Arc<Self> {
         Arc::new(Group {
-            data: raft.data_metrics(),
+            monitor: Monitor::of(&raft),
             raft,
-            early: EarlyAppends::new(),
             follower,
             protection,
         })
@@ -48,7 +51,13 @@ impl<C: RaftTypeConfig> Group<C> {
     }
 
     pub(super) fn applied_index(&self) -> Option<u64> {
-        self.data.borrow().last_applied.as_ref().map(|id| id.index)
+        self.monitor.data().last_applied.as_ref().map(|id| id.index)
+    }
+
+    /// Restores the order of appends that a leader has sent ahead, whose handlers run concurrently.
+    pub(super) async fn wait_for_predecessor(&self, prev: &Option<LogIdOf<C>>) {
+        let is_next = self.monitor.until_data(|it| it.last_log >= *prev);
+        let _ = tokio::time::timeout(PREDECESSOR_WAIT, is_next).await;
     }
 
     pub(super) fn check_admitted(&self, peer: &Hello) -> Result<(), Fault> {
@@ -76,12 +85,12 @@ impl<C: RaftTypeConfig> Group<C> {
     pub(super) async fn check_history(
         &self,
         peer: &Hello,
-        vote: &Vote<C::NodeId>,
-        ids: [Option<&LogId<C::NodeId>>; 4],
+        vote: &C::Vote,
+        ids: &[Option<LogIdOf<C>>],
     ) -> Result<(), Fault> {
-        let applied = self.data.borrow().last_applied.clone();
-        let is_diverged = applied
-            .is_some_and(|applied| ids.into_iter().flatten().any(|id| excludes(id, &applied)));
+        let applied = self.monitor.data().last_applied.clone();
+        let is_diverged =
+            applied.is_some_and(|applied| ids.iter().flatten().any(|id| excludes(id, &applied)));
         if !is_diverged {
             return Ok(());
         }
@@ -101,7 +110,7 @@ impl<C: RaftTypeConfig> Group<C> {
 }
 
 /// Returns whether no log can contain both entries, given that terms never decrease along a log.
-fn excludes<N: NodeId>(a: &LogId<N>, b: &LogId<N>) -> bool {
+fn excludes<L: RaftCommittedLeaderId>(a: &LogId<L>, b: &LogId<L>) -> bool {
     (a.index <= b.index && a.leader_id > b.leader_id)
         || (a.index >= b.index && a.leader_id < b.leader_id)
 }

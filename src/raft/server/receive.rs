@@ -8,11 +8,13 @@ use aqueduct_rpc::internal::TaskClock;
 use aqueduct_rpc::msg::tokio::BodyReader;
 use aqueduct_rpc::msg::{Codec, Hello, Postcard};
 use bytes::{Buf, Bytes};
+use openraft::Snapshot;
 use openraft::raft::SnapshotResponse;
-use openraft::{RaftTypeConfig, Snapshot, SnapshotMeta, Vote};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncWrite, AsyncWriteExt, BufWriter};
+use openraft::type_config::alias::SnapshotMetaOf;
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter};
 
 use super::{RaftService, fatal};
+use crate::types::{NetTypes, ReceiveSnapshot};
 use crate::wire::{Fault, FaultKind, HEADER_BYTES, META_BYTES_MAX, TRAILER_BYTES, Trailer};
 
 /// The most bytes that are buffered for one write, whatever length a chunk declares. Each file
@@ -63,17 +65,13 @@ fn broken(what: impl ToString) -> Fault {
     Fault::new(FaultKind::SnapshotBroken, what)
 }
 
-impl<C> RaftService<C>
-where
-    C: RaftTypeConfig,
-    C::SnapshotData: AsyncRead + AsyncWrite + AsyncSeek + Unpin,
-{
+impl<C: NetTypes> RaftService<C> {
     /// Receives and installs a snapshot. On failure, the partial snapshot is dropped.
     pub(super) async fn receive(
         &self,
         peer: &Hello,
         mut body: BodyReader,
-    ) -> Result<SnapshotResponse<C::NodeId>, Fault> {
+    ) -> Result<SnapshotResponse<C>, Fault> {
         let mut header = Bytes::from(read_exact(&mut body, HEADER_BYTES).await?);
         let group = self.group(&mut header)?;
         group.check_admitted(peer)?;
@@ -88,7 +86,7 @@ where
         }
         let meta = read_exact(&mut body, len).await?;
         let (vote, meta) = Postcard
-            .decode::<(Vote<C::NodeId>, SnapshotMeta<_, _>)>(&meta)
+            .decode::<(C::Vote, SnapshotMetaOf<C>)>(&meta)
             .map_err(|error| Fault::new(FaultKind::Malformed, error))?;
         self.check_vote(peer, &vote)?;
         let ours = raft.with_raft_state(|state| state.vote_ref().clone());
@@ -99,14 +97,14 @@ where
             // The sender is a deposed leader. Respond now, so that it does not send the rest.
             return Ok(SnapshotResponse::new(ours));
         }
-        let ids = [meta.last_log_id.as_ref(), None, None, None];
-        group.check_history(peer, &vote, ids).await?;
-        let begun = raft.begin_receiving_snapshot().await;
-        let mut snapshot = begun.map_err(fatal)?;
-        tracing::debug!(id = meta.snapshot_id, "receiving a snapshot");
+        let ids = [meta.last_log_id.clone()];
+        group.check_history(peer, &vote, &ids).await?;
         let unstored = |error| group.follower.on_unstored(error);
-        copy(&mut body, &mut *snapshot, unstored).await?;
-        tracing::debug!(id = meta.snapshot_id, "received a snapshot");
+        let begun = raft.with_state_machine(|it| Box::pin(it.begin_receiving_snapshot()));
+        let mut snapshot = begun.await.map_err(fatal)?.map_err(unstored)?;
+        tracing::debug!(%meta, "receiving a snapshot");
+        copy(&mut body, &mut snapshot, unstored).await?;
+        tracing::debug!(%meta, "received a snapshot");
         snapshot.shutdown().await.map_err(unstored)?;
         group.follower.on_progress();
         let installed = raft.install_full_snapshot(vote, Snapshot { meta, snapshot });

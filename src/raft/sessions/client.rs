@@ -49,9 +49,17 @@ impl ClientSession {
         Ok(Ticket::new(session))
     }
 
-    /// Forgets the session of this ticket, unless another has replaced it.
-    pub fn on_expired(&self, ticket: Ticket) {
+    /// Forgets the session of this ticket, unless another has replaced it. The command may then be
+    /// repeated with a new ticket.
+    ///
+    /// # Errors
+    /// If an attempt may have been applied, because no session could tell a repetition from it.
+    pub fn on_expired(&self, ticket: Ticket, maybe_applied: bool) -> Result<(), String> {
         lock(&self.current).take_if(|current| Arc::ptr_eq(current, &ticket.session));
+        match maybe_applied {
+            true => Err("the session has expired".into()),
+            false => Ok(()),
+        }
     }
 }
 

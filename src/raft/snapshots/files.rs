@@ -176,6 +176,15 @@ impl SnapshotDir {
         *published = index.max(*published);
     }
 
+    /// Returns whether there has been a current snapshot.
+    pub fn has_published(&self) -> bool {
+        *self
+            .published
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            > 0
+    }
+
     /// Deletes the current snapshot.
     pub fn discard(&self) -> io::Result<()> {
         fs::remove_file(self.directory.join(CURRENT))

@@ -1,10 +1,10 @@
 //! [`Transfer`], a snapshot that is being sent to or received from another node.
 //!
-//! openraft purges the log as soon as it learns of a snapshot, and installs the snapshot later. A
-//! received file must therefore be verified and durable before openraft learns of it. Closing the
-//! file (`shutdown`) does both, and [`RaftService`](crate::RaftService) closes the file
-//! before passing it to openraft. A node that crashes between the purge and the installation
-//! restarts from the snapshot. A node that receives a corrupt snapshot loses nothing.
+//! openraft stops if it cannot install a snapshot. A received file must therefore be verified and
+//! durable before openraft learns of it. Closing the file (`shutdown`) does both, and
+//! [`RaftService`](crate::RaftService) closes the file before passing it to openraft. A node that
+//! crashes during the installation restarts from the snapshot. A node that receives a corrupt snapshot
+//! loses nothing.
 
 use std::fmt;
 use std::fs::File;

@@ -8,7 +8,7 @@ use aqueduct_chain::internal::Frame;
 use aqueduct_chain::{ChainNode, NodeConfig, Store};
 use aqueduct_kv::{Consistency, KvClient, KvError, KvNode};
 use aqueduct_raft::PeerIdentity;
-use aqueduct_raft::internal::{APPEND, VOTE, wire_version};
+use aqueduct_raft::internal::{APPEND, VOTE, WIRE_VERSION};
 use aqueduct_secure::{PeerKey, PrivateKey, Security};
 use bytes::Bytes;
 
@@ -70,7 +70,7 @@ fn only_the_key_of_a_node_reaches_its_raft_methods() {
         let hello = Hello {
             cluster: CLUSTER,
             node: PeerIdentity::of(CLUSTER, &2_u64).unwrap().node,
-            wire: wire_version::<u64>(),
+            wire: WIRE_VERSION,
             ..Hello::default()
         };
         for (holder, is_refused) in [(0, true), (1, true), (2, false)] {

@@ -12,17 +12,19 @@ use aqueduct::msg::{self, Hello, Postcard, RpcError};
 use aqueduct::tokio::{Endpoint, Stream};
 use aqueduct_chain::internal::Frame;
 use aqueduct_chain::{Chain, ChainNode, NodeConfig, Store};
-use aqueduct_kv::{Consistency, KvClient, KvNode, KvTypes};
+use aqueduct_kv::internal::KvTypes;
+use aqueduct_kv::{Consistency, KvClient, KvNode};
 use aqueduct_raft::PeerIdentity;
-use aqueduct_raft::internal::wire_version;
+use aqueduct_raft::internal::WIRE_VERSION;
 use aqueduct_secure::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use aqueduct_secure::rustls::server::WebPkiClientVerifier;
 use aqueduct_secure::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use aqueduct_secure::{PeerKey, Security, default_provider};
 use aqueduct_testkit::tier;
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
-use openraft::{BasicNode, SnapshotMeta, Vote};
+use openraft::Vote;
+use openraft::raft::AppendEntriesRequest;
+use openraft::type_config::alias::SnapshotMetaOf;
 use tokio::task::JoinSet;
 
 use self::Role::{Admin, Anonymous, NamedNode, OtherNode, Reader, Unlisted, Untrusted};
@@ -55,13 +57,13 @@ type Method = (u16, &'static str, Role);
 const NODE_METHODS: &[Method] = &[
     (0x0101, "APPEND", NamedNode),
     (0x0102, "VOTE", NamedNode),
-    (0x0103, "INSTALL_CHUNK", NamedNode),
     (0x0104, "SNAPSHOT", NamedNode),
     (0x0105, "PRE_VOTE", NamedNode),
     (0x0108, "IDENTIFY", NamedNode),
     (0x0109, "CAMPAIGN", NamedNode),
     (0x010a, "RESERVE", NamedNode),
     (0x010b, "APPEND_AHEAD", NamedNode),
+    (0x010e, "RELEASED_VOTE", NamedNode),
     (0x010d, "REMOVAL", NamedNode),
     (0x0200, "WRITE", Unlisted),
     (0x0201, "READ", Reader),
@@ -253,7 +255,7 @@ fn each_role_reaches_exactly_its_node_methods() {
     run(async {
         let (keys, directory) = (Keys::new(), tempfile::tempdir().unwrap());
         let (_node, _client, address) = keys.store(directory.path()).await;
-        let wire = wire_version::<u64>();
+        let wire = WIRE_VERSION;
         keys.check(&address, wire, NODE_METHODS, Bytes::new()).await;
     });
 }
@@ -293,10 +295,7 @@ fn each_role_reaches_exactly_its_replica_methods() {
 /// Returns a Raft request in the name of a node, if the method's requests carry a vote.
 fn request_of(node: u64, method: &str) -> Option<Vec<u8>> {
     // The vote is from a past term, so a request that is admitted changes nothing.
-    let (vote, meta) = (
-        Vote::new(0, node),
-        SnapshotMeta::<u64, BasicNode>::default(),
-    );
+    let (vote, meta) = (Vote::new(0, node), SnapshotMetaOf::<KvTypes>::default());
     Some(match method {
         "APPEND" | "APPEND_AHEAD" => encode(&AppendEntriesRequest::<KvTypes> {
             vote,
@@ -304,14 +303,8 @@ fn request_of(node: u64, method: &str) -> Option<Vec<u8>> {
             entries: Vec::new(),
             leader_commit: None,
         }),
-        "VOTE" | "PRE_VOTE" => encode(&VoteRequest::new(vote, None)),
-        "INSTALL_CHUNK" => encode(&InstallSnapshotRequest::<KvTypes> {
-            vote,
-            meta,
-            offset: 0,
-            data: Vec::new(),
-            done: false,
-        }),
+        "VOTE" | "PRE_VOTE" => encode(&(vote, None::<()>)),
+        "RELEASED_VOTE" => encode(&(vote, None::<()>, vote)),
         "SNAPSHOT" => with_length(&encode(&(vote, meta))),
         "CAMPAIGN" => encode(&(vote, 1_u8)),
         "IDENTIFY" | "RESERVE" | "REMOVAL" => return None,
@@ -324,7 +317,7 @@ fn a_node_cannot_use_the_vote_of_another() {
     run(async {
         let (keys, directory) = (Keys::new(), tempfile::tempdir().unwrap());
         let (_node, _client, address) = keys.store(directory.path()).await;
-        let wire = wire_version::<u64>();
+        let wire = WIRE_VERSION;
         let client = keys.connect(NamedNode, &address, wire).await.unwrap();
         let head = [&0_u64.to_be_bytes()[..], &wire.to_be_bytes()].concat();
         for &(method, name, _) in NODE_METHODS.iter().filter(|it| it.0 >> 8 == 1) {
@@ -359,7 +352,7 @@ fn nodes_with_their_own_keys_replicate_and_read() {
         admin.change_membership(vec![1, 2]).await.unwrap();
 
         // The follower asks the leader for a read index.
-        let client = keys.connect(Reader, &follower, wire_version::<u64>()).await;
+        let client = keys.connect(Reader, &follower, WIRE_VERSION).await;
         let read = encode(&(Consistency::Linearizable, 0_u8, "color"));
         let response = call(&client.unwrap(), 0x0201, read.into()).await;
         assert!(response.contains("\x05color\x03red"), "{response:?}");

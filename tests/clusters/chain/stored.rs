@@ -94,7 +94,7 @@ fn released_record_of_types_refuses_other_commands() {
     });
 }
 
-/// A replica's files do not depend on openraft's features, unlike those of its control plane.
+/// A replica's files do not depend on `single-term-leader`, unlike those of its control plane.
 #[test]
 fn replicas_of_another_build_open_with_all_data() {
     run(async {

@@ -10,6 +10,7 @@ use aqueduct_testkit::random::Random;
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::tier;
 use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -59,8 +60,9 @@ fn uncommitted_commands_are_limited_in_size() {
             async move { client.put("large", vec![n; 1 << 20]).await.unwrap() }
         }));
         let metrics = &cluster.nodes[&1].raft().metrics();
-        let logged =
-            |count: u64| until(move || metrics.borrow().last_log_index >= Some(before + count));
+        let logged = |count: u64| {
+            until(move || metrics.borrow_watched().last_log_index >= Some(before + count))
+        };
         logged(8).await;
         assert!(timeout(Duration::from_secs(1), logged(12)).await.is_err());
         relay.cut(false);
@@ -84,7 +86,7 @@ fn conflicting_commands_are_logged_before_any_of_them_commits() {
             }
         }
         let metrics = cluster.nodes[&1].raft().metrics();
-        let logged = until(|| metrics.borrow().last_log_index >= Some(lease + 30));
+        let logged = until(|| metrics.borrow_watched().last_log_index >= Some(lease + 30));
         timeout(Duration::from_secs(10), logged)
             .await
             .expect("no command waits for a commit");

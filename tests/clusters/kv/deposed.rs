@@ -10,10 +10,11 @@ use aqueduct::msg::tokio::RpcClient;
 use aqueduct::msg::{CallOptions, ClientConfig, Codec, Hello, Postcard};
 use aqueduct::tokio::Stream;
 use aqueduct_kv::{Answer, Cmd, KvClient, Request};
-use aqueduct_raft::internal::wire_version;
+use aqueduct_raft::internal::WIRE_VERSION;
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{LogIdOptionExt, ServerState};
 use tokio::task::JoinSet;
@@ -61,7 +62,7 @@ impl Cluster {
             }
         };
         for (_, node) in self.nodes.iter().filter(|(other, _)| **other != id) {
-            while node.raft().metrics().borrow().purged.index() < Some(end) {
+            while node.raft().metrics().borrow_watched().purged.index() < Some(end) {
                 node.raft().trigger().snapshot().await.unwrap();
                 node.raft().trigger().purge_log(end).await.unwrap();
                 sleep(Duration::from_millis(50)).await;
@@ -75,9 +76,9 @@ impl Cluster {
     async fn elect(&self, id: u64) {
         let (raft, lease) = (self.nodes[&id].raft(), self.config(id).profile.election_max);
         let wait = raft.wait(Some(lease * 3 / 2));
-        // The leader refuses votes for one lease after its election.
+        // The other follower refuses votes while it hears the leader.
         while wait.state(ServerState::Leader, "it leads").await.is_err() {
-            raft.trigger().elect().await.unwrap();
+            raft.trigger().elect(false).await.unwrap();
         }
     }
 
@@ -86,7 +87,7 @@ impl Cluster {
         let stream = Stream::connect_with(self.addresses[&id], &mode::client()).await;
         let hello = Hello {
             cluster: CLUSTER,
-            wire: wire_version::<u64>(),
+            wire: WIRE_VERSION,
             ..Hello::default()
         };
         let client = RpcClient::over(stream.unwrap(), hello, ClientConfig::default());
@@ -239,18 +240,28 @@ fn a_new_address_is_proposed_again_after_a_snapshot_has_replaced_it() {
         let has_address = |id| cluster.nodes[&id].status().nodes.contains(&member);
 
         cluster.elect(id).await;
+        // It proposes the address only once it has committed an entry.
+        let wait = cluster.nodes[&id].raft().wait(Some(STEP_TIMEOUT));
+        let has_committed = wait.metrics(
+            |it| {
+                it.local_committed
+                    .is_some_and(|id| id.leader_id.term == it.current_term)
+            },
+            "it has committed",
+        );
+        has_committed.await.unwrap();
         cluster.cut_off(id);
         until(|| has_address(id)).await;
         // The node learns of a later term well before the snapshot removes its entry.
         let successor = cluster.nodes[&cluster.successor(id).await].raft();
         let heartbeat = AppendEntriesRequest {
-            vote: successor.metrics().borrow().vote,
+            vote: successor.metrics().borrow_watched().vote,
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
         };
         let deposed = cluster.nodes[&id].raft().append_entries(heartbeat);
-        deposed.await.unwrap();
+        deposed.await.unwrap().unwrap();
         cluster.return_by_snapshot(id, &client).await;
         cluster.elect(id).await;
         let stored = timeout(STEP_TIMEOUT / 2, until(|| (1..=3).all(has_address)));

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError, Limits};
 use aqueduct_testkit::tier;
-use openraft::{BasicNode, RaftMetrics};
+use openraft::RaftMetrics;
+use openraft::async_runtime::WatchReceiver;
 
 use crate::kv::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run};
 use crate::kv::mode;
@@ -222,21 +223,25 @@ fn removing_the_leader_requires_a_remaining_majority() {
     });
 }
 
-/// A membership change takes two log entries. If it stopped after the first entry, every commit
+/// A change to unrelated majorities takes two log entries. If it stopped after the first entry, every commit
 /// would still need a majority of both the old and the new voters.
 #[test]
 fn cancelled_membership_change_still_completes() {
     run(async {
         let (cluster, client, voter) = one_voter_and_a_learner().await;
+        let (_socket, absent) = silent_socket();
+        client.add_learner(5, &absent).await.unwrap();
         let (release, held) = std::sync::mpsc::channel::<()>();
         let hold = move || _ = held.recv();
         cluster.nodes[&4]
             .raft()
-            .external_request(|_| tokio::task::block_in_place(hold));
+            .external_request(|_| tokio::task::block_in_place(hold))
+            .await
+            .unwrap();
         let leader = &cluster.nodes[&voter];
         let (term, wait) = (leader.status().term, leader.raft().wait(Some(STEP_TIMEOUT)));
         tokio::select! {
-            changed = client.change_membership(vec![voter, 4]) => panic!("{changed:?}"),
+            changed = client.change_membership(vec![voter, 4, 5]) => panic!("{changed:?}"),
             begun = wait.metrics(is_joint, "it has begun") => drop(begun.unwrap()),
         }
         // This request follows the cancellation on the same connection, so its response shows that
@@ -264,7 +269,8 @@ fn pending_leader_removal_blocks_other_membership_changes() {
         let client = cluster.client().await;
         let leader = &cluster.nodes[&cluster.leader().await];
         let before = leader.status();
-        let stay: Vec<u64> = (1..=3).filter(|id| *id != before.id).collect();
+        let others: Vec<u64> = (1..=3).filter(|id| *id != before.id).collect();
+        let stay = vec![others[0]];
         // Polling the change once proposes only its first entry.
         tokio::select! {
             biased;
@@ -272,8 +278,8 @@ fn pending_leader_removal_blocks_other_membership_changes() {
             () = std::future::ready(()) => {}
         }
         client.put("a", "1").await.unwrap();
-        let is_unfinished = is_joint(&leader.raft().metrics().borrow());
-        let refused = client.change_membership(vec![stay[0]]).await;
+        let is_unfinished = is_joint(&leader.raft().metrics().borrow_watched());
+        let refused = client.change_membership(vec![others[1]]).await;
         // On a busy machine, another node may be the leader by now.
         if is_unfinished && leader.status().term == before.term {
             assert!(matches!(refused, Err(KvError::Invalid(_))), "{refused:?}");
@@ -304,7 +310,7 @@ fn a_change_that_meets_another_is_retried_at_the_same_leader() {
     });
 }
 
-fn is_joint(metrics: &RaftMetrics<u64, BasicNode>) -> bool {
+fn is_joint(metrics: &RaftMetrics<aqueduct_kv::internal::KvTypes>) -> bool {
     let members = metrics.membership_config.membership();
     members.get_joint_config().len() > 1
 }

@@ -7,15 +7,16 @@ use std::time::Duration;
 use aqueduct::msg::tokio::{CallCx, RpcServer};
 use aqueduct::msg::{Codec, Hello, Postcard, ServerConfig};
 use aqueduct::tokio::{Endpoint, Listener};
+use aqueduct_kv::internal::KvTypes;
 use aqueduct_kv::{
-    Answer, ClientConfig, Cmd, Consistency, Found, KvClient, KvError, KvNode, KvTypes, Mutex,
-    NodeConfig, Request, Versioned,
+    Answer, ClientConfig, Cmd, Consistency, Found, KvClient, KvError, KvNode, Mutex, NodeConfig,
+    Request, Versioned,
 };
 use aqueduct_raft::RaftProfile;
-use aqueduct_raft::internal::wire_version;
+use aqueduct_raft::internal::WIRE_VERSION;
+use aqueduct_raft::internal::log_id;
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
-use openraft::testing::log_id;
 use openraft::{BasicNode, Entry, EntryPayload, Membership, Vote};
 
 use crate::kv::cluster::{CLUSTER, STEP_TIMEOUT, run};
@@ -36,7 +37,7 @@ async fn serve_unless(is_stuck: fn(&[u8]) -> bool, script: fn(&CallCx, &[u8]) ->
     let hello = Hello {
         cluster: CLUSTER,
         node: Postcard.encode(&1_u64).unwrap(),
-        wire: wire_version::<u64>(),
+        wire: WIRE_VERSION,
         ..Hello::default()
     };
     let answer = move |cx: CallCx, body: Bytes| async move {
@@ -87,7 +88,7 @@ fn client_of(address: String) -> KvClient {
 /// Builds the first `AppendEntries` request from node 1, the leader, to node 2.
 fn first_append(leader: &str, follower: &str) -> AppendEntriesRequest<KvTypes> {
     let nodes = BTreeMap::from([(1, BasicNode::new(leader)), (2, BasicNode::new(follower))]);
-    let payload = EntryPayload::Membership(Membership::new(vec![[1].into()], nodes));
+    let payload = EntryPayload::Membership(Membership::new(vec![[1].into()], nodes).unwrap());
     let log_id = log_id(0, 0, 0);
     AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),
@@ -114,7 +115,7 @@ fn read_index_timeout_allows_for_high_rtt() {
         let address = endpoint.local_addr().unwrap().to_string();
         let node = KvNode::start(endpoint, config).await.unwrap();
         let append = first_append(&leader.await, &address);
-        node.raft().append_entries(append).await.unwrap();
+        node.raft().append_entries(append).await.unwrap().unwrap();
         let read = client_of(address).get("a", Consistency::Linearizable).await;
         assert_eq!(read, Ok(None));
     });

@@ -26,6 +26,7 @@ mod net;
 mod process;
 mod retries;
 mod scenarios;
+mod watch;
 mod world;
 
 use std::ops::Range;

@@ -1,12 +1,18 @@
 //! Tests the persistent state machine: snapshots, crashes and corruption.
 
-use std::fs;
+use std::ops::RangeInclusive;
 use std::path::Path;
+use std::{fs, io};
 
-use aqueduct_kv::{Answer, Cmd, KvStore, KvTypes, Limits, Request, StoreError};
+use aqueduct_kv::internal::KvTypes;
+use aqueduct_kv::internal::Requests;
+use aqueduct_kv::{Answer, Cmd, KvStore, Limits, Request, StateMachine, StoreError};
+use aqueduct_raft::ReceiveSnapshot;
+use aqueduct_raft::internal::log_id;
+use aqueduct_raft::internal::{Adapter, Replicated, Transfer};
 use aqueduct_testkit::random::Random;
 use openraft::storage::RaftStateMachine;
-use openraft::testing::log_id;
+use openraft::type_config::alias::{EntryOf, PayloadOf, SnapshotMetaOf, SnapshotOf};
 use openraft::{BasicNode, Entry, EntryPayload, Membership, RaftSnapshotBuilder};
 use tokio::io::AsyncWriteExt;
 
@@ -16,31 +22,69 @@ pub(crate) fn open(directory: &Path) -> Result<KvStore, StoreError> {
     KvStore::open(directory.join("state"), &identity(1), Limits::default())
 }
 
-fn entry(index: u64, payload: EntryPayload<KvTypes>) -> Entry<KvTypes> {
+fn entry(index: u64, payload: PayloadOf<KvTypes>) -> EntryOf<KvTypes> {
     Entry {
         log_id: log_id(1, 1, index),
         payload,
     }
 }
 
+/// The snapshot calls of openraft's state machine.
+trait Snapshots {
+    async fn build_snapshot(&self) -> io::Result<Snapshot>;
+    async fn get_current_snapshot(&self) -> io::Result<Option<Snapshot>>;
+    async fn begin_receiving_snapshot(&self) -> io::Result<File>;
+    async fn install_snapshot(&self, meta: &SnapshotMetaOf<KvTypes>, file: File) -> io::Result<()>;
+}
+
+type File = Transfer<StateMachine>;
+type Snapshot = SnapshotOf<KvTypes, File>;
+
+fn machine(store: &KvStore) -> impl ReceiveSnapshot<KvTypes, SnapshotData = File> {
+    Adapter(store.clone())
+}
+
+impl Snapshots for KvStore {
+    async fn build_snapshot(&self) -> io::Result<Snapshot> {
+        machine(self)
+            .get_snapshot_builder()
+            .await
+            .build_snapshot()
+            .await
+    }
+
+    async fn get_current_snapshot(&self) -> io::Result<Option<Snapshot>> {
+        machine(self).get_current_snapshot().await
+    }
+
+    async fn begin_receiving_snapshot(&self) -> io::Result<File> {
+        machine(self).begin_receiving_snapshot().await
+    }
+
+    async fn install_snapshot(&self, meta: &SnapshotMetaOf<KvTypes>, file: File) -> io::Result<()> {
+        machine(self).install_snapshot(meta, file).await
+    }
+}
+
+fn entries(indices: RangeInclusive<u64>) -> Vec<EntryOf<KvTypes>> {
+    indices.map(numbered).collect()
+}
+
 const CLIENT: u128 = 7;
 
 /// Returns the entry at this index. The first three initialize a cluster and open a session, and
 /// each later one writes a unique value to `key-N`.
-fn numbered(index: u64) -> Entry<KvTypes> {
+fn numbered(index: u64) -> EntryOf<KvTypes> {
     let payload = match index {
         0 => {
             let nodes = [(1, BasicNode::new("a")), (2, BasicNode::new("b"))];
-            EntryPayload::Membership(Membership::new(
-                vec![[1, 2].into()],
-                std::collections::BTreeMap::from(nodes),
-            ))
+            EntryPayload::Membership(Membership::from(std::collections::BTreeMap::from(nodes)))
         }
         1 => EntryPayload::Blank,
-        2 => EntryPayload::Normal(vec![Request::without_session(Cmd::SessionOpen {
+        2 => EntryPayload::Normal(Requests(vec![Request::without_session(Cmd::SessionOpen {
             client: CLIENT,
-        })]),
-        _ => EntryPayload::Normal(vec![Request {
+        })])),
+        _ => EntryPayload::Normal(Requests(vec![Request {
             client: CLIENT,
             seq: index,
             ack_below: index,
@@ -49,7 +93,7 @@ fn numbered(index: u64) -> Entry<KvTypes> {
                 value: format!("the content of entry {index:05}").into(),
                 lease: None,
             },
-        }]),
+        }])),
     };
     entry(index, payload)
 }
@@ -82,15 +126,16 @@ fn store_cannot_be_opened_twice() {
 fn apply_returns_responses_and_makes_writes_readable() {
     let directory = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(directory.path()).unwrap();
+        let store = open(directory.path()).unwrap();
         let waiting = store.clone();
         let waiter = tokio::spawn(async move { waiting.wait_applied(30).await });
-        let answers = store.apply((0..=30).map(numbered)).await.unwrap();
+        let answers = store.apply(entries(0..=30)).await.unwrap();
         assert_eq!(answers[..3], [vec![], vec![], vec![Answer::Opened]]);
         assert_eq!(answers[30], [Answer::Written { rev: 30 }]);
         waiter.await.unwrap();
         assert_applied(&store, 30);
-        let (last, membership) = store.applied_state().await.unwrap();
+        let applied = store.applied().await.unwrap();
+        let (last, membership) = (applied.last, applied.members);
         assert_eq!(last, Some(log_id(1, 1, 30)));
         assert_eq!(membership.nodes().count(), 2);
     });
@@ -103,10 +148,10 @@ fn crash_preserves_state_up_to_last_snapshot() {
     let directory = tempfile::tempdir().unwrap();
     let crashed = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(directory.path()).unwrap();
-        store.apply((0..=20).map(numbered)).await.unwrap();
+        let store = open(directory.path()).unwrap();
+        store.apply(entries(0..=20)).await.unwrap();
         store.build_snapshot().await.unwrap();
-        store.apply((21..=40).map(numbered)).await.unwrap();
+        store.apply(entries(21..=40)).await.unwrap();
         // Copy the files as SIGKILL would leave them.
         copy_directory(
             &directory.path().join("state"),
@@ -114,12 +159,12 @@ fn crash_preserves_state_up_to_last_snapshot() {
         );
         assert_applied(&store, 40);
 
-        let mut again = open(crashed.path()).unwrap();
-        let (last, _) = again.applied_state().await.unwrap();
+        let again = open(crashed.path()).unwrap();
+        let last = again.applied().await.unwrap().last;
         let last = last.unwrap().index;
         assert!((20..=40).contains(&last), "{last}");
         assert_applied(&again, last);
-        again.apply((last + 1..=50).map(numbered)).await.unwrap();
+        again.apply(entries(last + 1..=50)).await.unwrap();
         assert_applied(&again, 50);
     });
 }
@@ -136,18 +181,18 @@ fn copy_directory(from: &Path, to: &Path) {
 fn installed_snapshot_reproduces_the_senders_state() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
-        let mut store = open(one.path()).unwrap();
-        store.apply((0..=20).map(numbered)).await.unwrap();
+        let store = open(one.path()).unwrap();
+        store.apply(entries(0..=20)).await.unwrap();
         let mut snapshot = store.build_snapshot().await.unwrap();
-        store.apply((21..=22).map(numbered)).await.unwrap();
+        store.apply(entries(21..=22)).await.unwrap();
         assert_eq!(
             snapshot.meta.last_log_id,
             Some(log_id(1, 1, 20)),
             "what comes later is not in it"
         );
 
-        let mut behind = open(other.path()).unwrap();
-        behind.apply((0..=5).map(numbered)).await.unwrap();
+        let behind = open(other.path()).unwrap();
+        behind.apply(entries(0..=5)).await.unwrap();
         let mut receiving = behind.begin_receiving_snapshot().await.unwrap();
         tokio::io::copy(&mut snapshot.snapshot, &mut receiving)
             .await
@@ -161,9 +206,9 @@ fn installed_snapshot_reproduces_the_senders_state() {
         assert_eq!(current.meta, snapshot.meta);
         drop(behind);
 
-        let mut behind = open(other.path()).unwrap();
+        let behind = open(other.path()).unwrap();
         assert_applied(&behind, 20);
-        behind.apply((21..=22).map(numbered)).await.unwrap();
+        behind.apply(entries(21..=22)).await.unwrap();
         let same = |store: &KvStore| store.read(Clone::clone);
         assert_eq!(same(&behind), same(&store));
     });
@@ -175,14 +220,14 @@ fn installed_snapshot_reproduces_the_senders_state() {
 fn older_snapshot_never_replaces_a_newer_one() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
-        let mut behind = open(one.path()).unwrap();
-        behind.apply((0..=10).map(numbered)).await.unwrap();
+        let behind = open(one.path()).unwrap();
+        behind.apply(entries(0..=10)).await.unwrap();
         let mut old = behind.build_snapshot().await.unwrap();
-        let mut store = open(other.path()).unwrap();
-        store.apply((0..=20).map(numbered)).await.unwrap();
+        let store = open(other.path()).unwrap();
+        store.apply(entries(0..=20)).await.unwrap();
         store.build_snapshot().await.unwrap();
         drop(store);
-        let mut store = open(other.path()).unwrap();
+        let store = open(other.path()).unwrap();
         let mut receiving = store.begin_receiving_snapshot().await.unwrap();
         tokio::io::copy(&mut old.snapshot, &mut receiving)
             .await
@@ -197,8 +242,8 @@ fn older_snapshot_never_replaces_a_newer_one() {
 fn corrupt_snapshot_is_not_installed() {
     let directory = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(directory.path()).unwrap();
-        store.apply((0..=20).map(numbered)).await.unwrap();
+        let store = open(directory.path()).unwrap();
+        store.apply(entries(0..=20)).await.unwrap();
         let snapshot = store.build_snapshot().await.unwrap();
         let mut damaged = fs::read(directory.path().join("state/current.snap")).unwrap();
         let middle = damaged.len() / 2;
@@ -221,8 +266,8 @@ fn corrupt_snapshot_is_not_installed() {
 fn opening_store_installs_snapshot_if_state_file_is_older() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
-        let mut ahead = open(one.path()).unwrap();
-        ahead.apply((0..=20).map(numbered)).await.unwrap();
+        let ahead = open(one.path()).unwrap();
+        ahead.apply(entries(0..=20)).await.unwrap();
         ahead.build_snapshot().await.unwrap();
         drop(open(other.path()).unwrap());
         let state = other.path().join("state");
@@ -239,7 +284,7 @@ fn opening_store_installs_snapshot_if_state_file_is_older() {
 }
 
 /// Sends one store's snapshot to another, as nodes do. Returns false if the receiver rejects it.
-async fn send(from: &mut KvStore, to: &mut KvStore) -> bool {
+async fn send(from: &KvStore, to: &KvStore) -> bool {
     let mut snapshot = from.get_current_snapshot().await.unwrap().unwrap();
     let mut receiving = to.begin_receiving_snapshot().await.unwrap();
     tokio::io::copy(&mut snapshot.snapshot, &mut receiving)
@@ -249,17 +294,16 @@ async fn send(from: &mut KvStore, to: &mut KvStore) -> bool {
         && to.install_snapshot(&snapshot.meta, receiving).await.is_ok()
 }
 
-/// openraft purges the log when it learns of a snapshot, and installs the snapshot later. So the
-/// received file alone must be enough to restart.
+/// The received file alone must be enough to restart.
 #[test]
 fn received_snapshot_survives_crash_before_install() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     block_on(async {
-        let mut ahead = open(one.path()).unwrap();
-        ahead.apply((0..=20).map(numbered)).await.unwrap();
+        let ahead = open(one.path()).unwrap();
+        ahead.apply(entries(0..=20)).await.unwrap();
         let mut snapshot = ahead.build_snapshot().await.unwrap();
-        let mut behind = open(other.path()).unwrap();
-        behind.apply((0..=5).map(numbered)).await.unwrap();
+        let behind = open(other.path()).unwrap();
+        behind.apply(entries(0..=5)).await.unwrap();
         let mut receiving = behind.begin_receiving_snapshot().await.unwrap();
         tokio::io::copy(&mut snapshot.snapshot, &mut receiving)
             .await
@@ -277,8 +321,8 @@ fn corrupt_snapshot_is_rebuilt_from_the_state() {
     for damaged in [0, 30, 400, -1] {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         block_on(async {
-            let mut store = open(one.path()).unwrap();
-            store.apply((0..=20).map(numbered)).await.unwrap();
+            let store = open(one.path()).unwrap();
+            store.apply(entries(0..=20)).await.unwrap();
             store.build_snapshot().await.unwrap();
             let path = one.path().join("state/current.snap");
             let mut bytes = fs::read(&path).unwrap();
@@ -286,9 +330,8 @@ fn corrupt_snapshot_is_rebuilt_from_the_state() {
             bytes[at] ^= 1;
             fs::write(&path, bytes).unwrap();
 
-            let mut behind = open(other.path()).unwrap();
-            let is_sent =
-                send(&mut store, &mut behind).await || send(&mut store, &mut behind).await;
+            let behind = open(other.path()).unwrap();
+            let is_sent = send(&store, &behind).await || send(&store, &behind).await;
             assert!(is_sent, "byte {at}");
             assert_applied(&behind, 20);
             drop(store);
@@ -301,12 +344,12 @@ fn corrupt_snapshot_is_rebuilt_from_the_state() {
 fn intact_state_opens_despite_corrupt_snapshot() {
     let directory = tempfile::tempdir().unwrap();
     block_on(async {
-        let mut store = open(directory.path()).unwrap();
-        store.apply((0..=20).map(numbered)).await.unwrap();
+        let store = open(directory.path()).unwrap();
+        store.apply(entries(0..=20)).await.unwrap();
         store.build_snapshot().await.unwrap();
         drop(store);
         fs::write(directory.path().join("state/current.snap"), b"AQKV garbage").unwrap();
-        let mut store = open(directory.path()).unwrap();
+        let store = open(directory.path()).unwrap();
         assert_applied(&store, 20);
         let snapshot = store.get_current_snapshot().await.unwrap();
         assert!(snapshot.is_none(), "openraft will request a new snapshot");
@@ -319,8 +362,8 @@ fn intact_state_opens_despite_corrupt_snapshot() {
 fn state_file_bit_flips_never_yield_wrong_data() {
     let directory = tempfile::tempdir().unwrap();
     let whole = block_on(async {
-        let mut store = open(directory.path()).unwrap();
-        store.apply((0..=300).map(numbered)).await.unwrap();
+        let store = open(directory.path()).unwrap();
+        store.apply(entries(0..=300)).await.unwrap();
         drop(store);
         fs::read(directory.path().join("state/state.redb")).unwrap()
     });
@@ -379,7 +422,7 @@ fn swap_row<K: redb::Key + 'static>(
 fn damage_under_a_valid_page_checksum_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    block_on(open(path).unwrap().apply((0..=20).map(numbered))).unwrap();
+    block_on(open(path).unwrap().apply(entries(0..=20))).unwrap();
     let mut row = swap_row::<&[u8]>(path, "records", b"key-1", b"");
     row[5] ^= 1;
     swap_row::<&[u8]>(path, "records", b"key-1", &row);
@@ -394,11 +437,11 @@ fn damage_under_a_valid_page_checksum_is_refused() {
 fn state_opens_after_an_earlier_release_wrote_without_updating_its_digest() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    block_on(open(path).unwrap().apply((0..=20).map(numbered))).unwrap();
+    block_on(open(path).unwrap().apply(entries(0..=20))).unwrap();
     let outdated = swap_row::<&str>(path, "meta", "digest", b"");
-    block_on(open(path).unwrap().apply((21..=30).map(numbered))).unwrap();
+    block_on(open(path).unwrap().apply(entries(21..=30))).unwrap();
     swap_row::<&str>(path, "meta", "digest", &outdated);
-    let mut store = open(path).unwrap();
+    let store = open(path).unwrap();
     assert_applied(&store, 30);
     block_on(store.build_snapshot()).unwrap();
 }

@@ -158,7 +158,10 @@ fn members_that_a_changed_leader_has_stopped_go_on_with_either_program() {
         leader.change_membership([1, 2]).await.unwrap();
         assert_eq!(leader.submit(&-30).await, Ok(Ok(())));
         let error = unchanged.stopped().await;
-        assert!(error.to_string().contains("the leader's program"), "{error}");
+        assert!(
+            error.to_string().contains("the leader's program"),
+            "{error}"
+        );
         assert_other_state(&unchanged.shutdown().await.unwrap_err(), true);
         let copy = tempfile::tempdir().unwrap();
         let mut recovered = config(2);

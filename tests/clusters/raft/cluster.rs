@@ -7,6 +7,7 @@ use aqueduct_clusters::paths::LongPaths;
 use aqueduct_raft::ReadBatcher;
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
+use openraft::async_runtime::WatchReceiver;
 use openraft::{BasicNode, RaftMetrics, ServerState};
 
 use crate::raft::block_on;
@@ -41,7 +42,7 @@ pub(crate) async fn leader(nodes: &[Node]) -> usize {
         loop {
             let leaders: Vec<_> = nodes
                 .iter()
-                .map(|node| node.raft.metrics().borrow().current_leader)
+                .map(|node| node.raft.metrics().borrow_watched().current_leader)
                 .collect();
             let at = nodes.iter().position(|node| Some(node.id) == leaders[0]);
             if let Some(at) = at.filter(|_| leaders.iter().all(|leader| *leader == leaders[0])) {
@@ -68,6 +69,8 @@ pub(crate) async fn write(nodes: &[Node], count: usize, written: &mut Vec<String
             }
             tries += 1;
             assert!(tries < 100, "no leader accepts the write");
+            // A new leader refuses writes until a quorum has responded.
+            tokio::time::sleep(Duration::from_millis(tries * 5)).await;
         }
         written.push(string);
     }
@@ -170,7 +173,7 @@ fn r5_acknowledged_writes_survive_power_loss_while_appends_are_sent_ahead() {
         for round in 0..tier(1, 12) {
             let writing = write_ahead(&nodes, round, 30 + random.below(60));
             written.extend(tokio::time::timeout(STEP_TIMEOUT, writing).await.unwrap());
-            nodes.sort_by_key(|node| node.raft.metrics().borrow().state.is_leader());
+            nodes.sort_by_key(|node| node.raft.metrics().borrow_watched().state.is_leader());
             // The nodes run on this thread, so they exchange nothing between these copies.
             let disks = Vec::from_iter(nodes.iter().map(|node| node.disk.crashed(&mut random)));
             let mut stopped = Vec::new();
@@ -257,9 +260,9 @@ fn r10_partially_connected_leader_is_replaced() {
         nodes.push(bridge);
         let terms: Vec<_> = nodes
             .iter()
-            .map(|node| node.raft.metrics().borrow().current_term)
+            .map(|node| node.raft.metrics().borrow_watched().current_term)
             .collect();
-        let elected = |metrics: &RaftMetrics<u64, BasicNode>| {
+        let elected = |metrics: &RaftMetrics<super::Types>| {
             let leader = metrics.current_leader;
             leader.is_some_and(|id| nodes.iter().any(|node| node.id == id))
                 && metrics.current_term > terms[0]
@@ -270,7 +273,7 @@ fn r10_partially_connected_leader_is_replaced() {
         }
         write(&nodes, 5, &mut written).await;
         cuts.heal();
-        let follows = |metrics: &RaftMetrics<u64, BasicNode>| {
+        let follows = |metrics: &RaftMetrics<super::Types>| {
             metrics.state == ServerState::Follower || metrics.current_leader != Some(old.id)
         };
         let wait = old.raft.wait(Some(STEP_TIMEOUT));

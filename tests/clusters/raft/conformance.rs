@@ -2,7 +2,7 @@
 
 use aqueduct_raft::{LogConfig, RedbLog};
 use openraft::StorageError;
-use openraft::testing::{StoreBuilder, Suite};
+use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
 use crate::raft::faulty_disk::FaultyDisk;
@@ -13,7 +13,7 @@ use crate::raft::{Types, identity};
 struct OnDisk;
 
 impl StoreBuilder<Types, RedbLog<Types>, Machine, TempDir> for OnDisk {
-    async fn build(&self) -> Result<(TempDir, RedbLog<Types>, Machine), StorageError<u64>> {
+    async fn build(&self) -> Result<(TempDir, RedbLog<Types>, Machine), StorageError<Types>> {
         let directory = tempfile::tempdir().unwrap();
         let log = open(&directory.path().join("log.redb")).unwrap();
         Ok((directory, log, Machine::default()))
@@ -23,7 +23,7 @@ impl StoreBuilder<Types, RedbLog<Types>, Machine, TempDir> for OnDisk {
 struct InMemory(LogConfig);
 
 impl StoreBuilder<Types, RedbLog<Types>, Machine> for InMemory {
-    async fn build(&self) -> Result<((), RedbLog<Types>, Machine), StorageError<u64>> {
+    async fn build(&self) -> Result<((), RedbLog<Types>, Machine), StorageError<Types>> {
         let log = RedbLog::open_backend(FaultyDisk::default(), None, &identity(1), &self.0);
         Ok(((), log.unwrap(), Machine::default()))
     }
@@ -34,9 +34,11 @@ fn r1_openraft_storage_suite_passes_on_file_and_custom_backend() {
     let _shared = crate::solo::share_machine();
     // The suite mostly sleeps, so all configurations run at once.
     std::thread::scope(|scope| {
-        scope.spawn(|| Suite::test_all(OnDisk).unwrap());
+        scope.spawn(|| crate::block_on_unguarded(Suite::test_all(OnDisk)).unwrap());
         for thread in [true, false] {
-            scope.spawn(move || Suite::test_all(InMemory(LogConfig { thread })).unwrap());
+            scope.spawn(move || {
+                crate::block_on_unguarded(Suite::test_all(InMemory(LogConfig { thread }))).unwrap()
+            });
         }
     });
 }

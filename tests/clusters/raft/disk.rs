@@ -1,11 +1,11 @@
 //! Disk faults (R14): the log never loses acknowledged data, and always detects corruption.
 
+use aqueduct_raft::internal::log_id;
 use aqueduct_raft::{CorruptionLocation, LogConfig, OpenError, RedbLog};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
-use openraft::testing::log_id;
-use openraft::{RaftLogReader, StorageError, Vote};
+use openraft::{RaftLogReader, Vote};
 
 use crate::raft::faulty_disk::{Faults, FaultyDisk};
 use crate::raft::store::{assert_entries, content, entry};
@@ -34,7 +34,9 @@ impl Model {
             }
             1 if self.next > self.purged + 5 => {
                 self.next -= 3;
-                log.truncate(log_id(1, 1, self.next)).await.unwrap();
+                log.truncate_after(self.next.checked_sub(1).map(|it| log_id(1, 1, it)))
+                    .await
+                    .unwrap();
             }
             2 if self.next > self.purged + 20 => {
                 self.purged += 10;
@@ -52,7 +54,7 @@ impl Model {
     /// Asserts that the log matches the model. A purge may be lost, because it is not durable.
     async fn assert_matches(self, log: &mut RedbLog<Types>) {
         let vote = log.read_vote().await.unwrap();
-        assert_eq!(vote.unwrap_or_default().leader_id().term, self.term);
+        assert_eq!(vote.map_or(0, |it| it.leader_id.term), self.term);
         let state = log.get_log_state().await.unwrap();
         let first = state.last_purged_log_id.map_or(0, |id| id.index + 1);
         assert!(first <= self.purged, "{first} to {self:?}");
@@ -225,10 +227,12 @@ fn r14_fsync_error_fails_log_permanently() {
 
 /// Asserts that every operation fails, and that the log reports its failure.
 async fn assert_stopped(log: &mut RedbLog<Types>) {
-    let errors: [Result<(), StorageError<u64>>; 8] = [
-        log.blocking_append([entry(10)]).await,
+    let errors: [std::io::Result<()>; 8] = [
+        log.blocking_append([entry(10)])
+            .await
+            .map_err(std::io::Error::other),
         log.save_vote(&Vote::new(9, 1)).await,
-        log.truncate(log_id(1, 1, 5)).await,
+        log.truncate_after(Some(log_id(1, 1, 4))).await,
         log.purge(log_id(1, 1, 5)).await,
         log.save_committed(None).await,
         log.read_vote().await.map(drop),

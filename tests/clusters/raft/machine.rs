@@ -1,14 +1,15 @@
 //! An in-memory state machine that collects the applied strings.
 
-use std::io::Cursor;
+use std::io::{self, Cursor};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::{
-    BasicNode, Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, SnapshotMeta,
-    StorageError, StorageIOError, StoredMembership,
-};
+use aqueduct_raft::ReceiveSnapshot;
+use aqueduct_raft::internal::{LogId, StoredMembership};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
+use openraft::{EntryPayload, RaftSnapshotBuilder, SnapshotMeta};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
@@ -16,12 +17,13 @@ use crate::raft::Types;
 
 const MIB: usize = 1 << 20;
 
-type Outcome<T> = Result<T, StorageError<u64>>;
+pub(crate) type Data = Cursor<Vec<u8>>;
+pub(crate) type Snapshot = SnapshotOf<Types, Data>;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Applied {
-    last: Option<LogId<u64>>,
-    membership: StoredMembership<u64, BasicNode>,
+    last: Option<LogId>,
+    membership: StoredMembership,
     strings: Vec<String>,
 }
 
@@ -51,7 +53,7 @@ fn padding(number: usize) -> Vec<u8> {
     u64::try_from(number).unwrap().to_be_bytes().repeat(MIB / 8)
 }
 
-fn padded(mut snapshot: Snapshot<Types>, mib: usize) -> Snapshot<Types> {
+fn padded(mut snapshot: Snapshot, mib: usize) -> Snapshot {
     let bytes = snapshot.snapshot.get_mut();
     bytes.reserve_exact(mib * MIB);
     (0..mib).for_each(|number| bytes.extend(padding(number)));
@@ -67,24 +69,24 @@ fn unpadded(bytes: &[u8]) -> (Vec<u8>, usize) {
     (state.to_vec(), right.count())
 }
 
-fn read(bytes: &[u8]) -> Outcome<Applied> {
-    serde_json::from_slice(bytes)
-        .map_err(|error| StorageIOError::read_snapshot(None, &error).into())
+fn read(bytes: &[u8]) -> io::Result<Applied> {
+    Ok(serde_json::from_slice(bytes)?)
 }
 
-fn snapshot_of(bytes: Vec<u8>) -> Outcome<Snapshot<Types>> {
+fn snapshot_of(bytes: Vec<u8>) -> io::Result<Snapshot> {
     let applied = read(&bytes)?;
     let meta = SnapshotMeta {
         last_log_id: applied.last,
         last_membership: applied.membership,
-        snapshot_id: format!("{:?}", applied.last.map(|id| id.index)),
     };
-    let snapshot = Box::new(Cursor::new(bytes));
+    let snapshot = Cursor::new(bytes);
     Ok(Snapshot { meta, snapshot })
 }
 
 impl RaftSnapshotBuilder<Types> for Machine {
-    async fn build_snapshot(&mut self) -> Outcome<Snapshot<Types>> {
+    type SnapshotData = Data;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let bytes = serde_json::to_vec(&*self.applied.lock().unwrap()).unwrap();
         *self.snapshot.lock().unwrap() = Some(bytes.clone());
         snapshot_of(bytes)
@@ -92,23 +94,20 @@ impl RaftSnapshotBuilder<Types> for Machine {
 }
 
 impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = Data;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Outcome<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let applied = self.applied.lock().unwrap();
         Ok((applied.last, applied.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Outcome<Vec<u64>>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let mut applied = self.applied.lock().unwrap();
-        let mut responses = Vec::new();
-        for entry in entries {
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let mut applied = self.applied.lock().unwrap();
             applied.last = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
@@ -117,24 +116,22 @@ impl RaftStateMachine<Types> for Machine {
                     applied.membership = StoredMembership::new(Some(entry.log_id), membership);
                 }
             }
-            responses.push(u64::try_from(applied.strings.len()).unwrap());
+            if let Some(responder) = responder {
+                responder.send(u64::try_from(applied.strings.len()).unwrap());
+            }
         }
-        Ok(responses)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Outcome<Box<Cursor<Vec<u8>>>> {
-        Ok(Box::default())
-    }
-
     async fn install_snapshot(
         &mut self,
-        _meta: &SnapshotMeta<u64, BasicNode>,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Outcome<()> {
+        _meta: &SnapshotMetaOf<Types>,
+        snapshot: Data,
+    ) -> io::Result<()> {
         let checked = spawn_blocking(move || unpadded(&snapshot.into_inner()));
         let (bytes, mib) = checked.await.unwrap();
         self.padding_mib.store(mib, Ordering::Relaxed);
@@ -143,7 +140,7 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Outcome<Option<Snapshot<Types>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let snapshot = self.snapshot.lock().unwrap().clone();
         let Some(snapshot) = snapshot.map(snapshot_of).transpose()? else {
             return Ok(None);
@@ -152,5 +149,11 @@ impl RaftStateMachine<Types> for Machine {
         // Do not block the runtime's only thread, which all nodes share.
         let padded = spawn_blocking(move || padded(snapshot, mib));
         Ok(Some(padded.await.unwrap()))
+    }
+}
+
+impl ReceiveSnapshot<Types> for Machine {
+    async fn begin_receiving_snapshot(&mut self) -> io::Result<Data> {
+        Ok(Data::default())
     }
 }

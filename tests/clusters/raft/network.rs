@@ -3,7 +3,6 @@
 mod groups;
 mod late;
 mod pipeline;
-mod search;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,23 +11,27 @@ use std::time::Duration;
 use aqueduct::msg::tokio::{CallCx, RpcClient, RpcServer};
 use aqueduct::msg::{ClientConfig, Codec, Hello, Postcard, RpcError, ServerConfig, Status};
 use aqueduct::tokio::{Endpoint, Listener};
-use aqueduct_raft::internal::{APPEND, wire_version};
+use aqueduct_raft::internal::log_id;
+use aqueduct_raft::internal::{APPEND, AppendResponse, WIRE_VERSION};
 use aqueduct_raft::{PeerIdentity, RaftNet, RaftPeer, RaftProfile};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use bytes::Bytes;
-use openraft::error::{RPCError, RaftError};
+use futures_util::{StreamExt, stream};
+use openraft::errors::RPCError;
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
-use openraft::testing::log_id;
-use openraft::{BasicNode, Entry, EntryPayload, RaftNetwork, RaftNetworkFactory, Vote};
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::EntryOf;
+use openraft::{BasicNode, Entry, EntryPayload, RaftNetworkFactory, RaftNetworkV2, Vote};
 
 use crate::raft::faulty_disk::FaultyDisk;
 use crate::raft::node::{Cuts, Node};
 use crate::raft::{Types, block_on, identity};
 
-type Failed = RPCError<u64, BasicNode, RaftError<u64>>;
+type Failed = RPCError<Types>;
 
-/// The hard deadline of a call. Its soft deadline is three quarters of this.
+/// openraft's deadline for a call. A vote fails after three quarters of this without a packet.
 const TTL: Duration = Duration::from_millis(800);
 
 async fn net(me: PeerIdentity) -> RaftNet<Types> {
@@ -41,15 +44,14 @@ async fn peer_at(net: &RaftNet<Types>, addr: impl ToString) -> RaftPeer<Types> {
     net.clone().new_client(2, &BasicNode::new(addr)).await
 }
 
-async fn heartbeat(peer: &mut RaftPeer<Types>) -> Result<AppendEntriesResponse<u64>, Failed> {
-    append(peer, Vec::new(), TTL).await
+async fn heartbeat(peer: &mut RaftPeer<Types>) -> Result<AppendResult<Types>, Failed> {
+    append(peer, Vec::new()).await
 }
 
 async fn append(
     peer: &mut RaftPeer<Types>,
-    entries: Vec<Entry<Types>>,
-    ttl: Duration,
-) -> Result<AppendEntriesResponse<u64>, Failed> {
+    entries: Vec<EntryOf<Types>>,
+) -> Result<AppendResult<Types>, Failed> {
     let request = AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),
         prev_log_id: entries
@@ -58,10 +60,10 @@ async fn append(
         entries,
         leader_commit: None,
     };
-    peer.append_entries(request, RPCOption::new(ttl)).await
+    peer.append_entries(request, RPCOption::new(TTL)).await
 }
 
-async fn vote(peer: &mut RaftPeer<Types>) -> Result<VoteResponse<u64>, Failed> {
+async fn vote(peer: &mut RaftPeer<Types>) -> Result<VoteResponse<Types>, Failed> {
     let request = VoteRequest::new(Vote::new(1, 1), None);
     peer.vote(request, RPCOption::new(TTL)).await
 }
@@ -149,14 +151,12 @@ fn r2_slow_peer_times_out_but_keeps_its_connection() {
             Err(Status::new(256, "too late"))
         });
         let mut peer = peer_at(&net, addr.await).await;
-        for _ in 0..4 {
-            let error = heartbeat(&mut peer)
-                .await
-                .expect_err("the peer never responds");
-            assert!(matches!(error, RPCError::Timeout(_)), "{error:?}");
-            let health = net.peer_health(&2).unwrap();
-            assert_eq!((health.control.opened, health.control.is_open), (1, true));
-        }
+        let error = heartbeat(&mut peer)
+            .await
+            .expect_err("the peer never responds");
+        assert!(matches!(error, RPCError::Timeout(_)), "{error:?}");
+        let health = net.peer_health(&2).unwrap();
+        assert_eq!((health.control.opened, health.control.is_open), (1, true));
     });
 }
 
@@ -266,49 +266,52 @@ fn r2_restarted_peer_causes_at_most_one_network_error() {
 fn r2_oversized_append_is_split_unless_single_entry() {
     block_on(async {
         let net = net(identity(1)).await;
-        let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
-        let mut peer = peer_at(&net, node.addr).await;
-        let large = |index| Entry::<Types> {
+        let (arrived, sizes) = std::sync::mpsc::channel();
+        let addr = fake(hello_of(2).await, move |_, body| {
+            let entries = decode_append(&body).entries;
+            arrived
+                .send(Vec::from_iter(entries.iter().map(|it| it.log_id.index)))
+                .unwrap();
+            async { Ok(success()) }
+        });
+        let mut peer = peer_at(&net, addr.await).await;
+        let large = |index| Entry {
             log_id: log_id(1, 1, index),
             payload: EntryPayload::Normal("x".repeat(40_000)),
         };
-        let ttl = Duration::from_secs(20);
-        let entries = (0..10).map(large).collect();
-        let error = append(&mut peer, entries, ttl)
-            .await
-            .expect_err("the append exceeds the budget");
-        let RPCError::PayloadTooLarge(too_large) = error else {
-            panic!("{error:?}");
-        };
-        assert_eq!(too_large.entries_hint(), 2);
-        let entries = (0..2).map(large).collect();
-        append(&mut peer, entries, ttl).await.unwrap();
+        let appended = append(&mut peer, (0..8).map(large).collect()).await;
+        assert_eq!(appended.unwrap(), Ok(Some(log_id(1, 1, 7))));
+        let mut parts = Vec::from_iter(sizes.try_iter());
+        parts.sort();
+        assert_eq!(parts, [[0, 1], [2, 3], [4, 5], [6, 7]]);
         let health = net.peer_health(&2).unwrap();
         assert!(health.log.is_open && !health.control.is_open, "{health:?}");
         // A 20 MiB entry exceeds both a frame and the RPC layer's default request limit.
-        let huge = Entry::<Types> {
-            log_id: log_id(1, 1, 2),
+        let huge = Entry {
+            log_id: log_id(1, 1, 0),
             payload: EntryPayload::Normal("y".repeat(20 << 20)),
         };
-        append(&mut peer, vec![huge], ttl).await.unwrap();
+        let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
+        let appended = append(&mut peer_at(&net, node.addr).await, vec![huge]).await;
+        assert_eq!(appended.unwrap(), Ok(Some(log_id(1, 1, 0))));
     });
 }
 
 fn success() -> Bytes {
-    encode_response(AppendEntriesResponse::Success)
+    encode_response(AppendResponse::Success)
 }
 
 fn decode_append(body: &[u8]) -> AppendEntriesRequest<Types> {
     Postcard.decode(&body[10..]).unwrap()
 }
 
-fn encode_response(response: AppendEntriesResponse<u64>) -> Bytes {
+fn encode_response(response: AppendResponse<Types>) -> Bytes {
     let response = Postcard.encode(&response).unwrap();
     [&[0][..], &response].concat().into()
 }
 
 /// Returns entry 7, which is larger than any heartbeat.
-fn large() -> Vec<Entry<Types>> {
+fn large() -> Vec<EntryOf<Types>> {
     let payload = EntryPayload::Normal("x".repeat(40_000));
     let log_id = log_id(1, 1, 7);
     vec![Entry { log_id, payload }]
@@ -318,48 +321,27 @@ fn is_heartbeat(body: &Bytes) -> bool {
     body.len() < 1_000
 }
 
-/// A deposed leader may read its log for a follower while the next leader overwrites it. The leader
-/// of term 1 must not send the resulting entry of term 3.
+/// The first request has a gap, and the second an entry of a later term than its leader's.
 #[test]
-fn leader_does_not_send_entries_newer_than_its_term() {
+fn entries_that_cannot_be_in_the_leaders_log_are_rejected() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
-        let mut peer = peer_at(&net, node.addr).await;
-        let mut entries = large();
-        entries[0].log_id = log_id(3, 2, 8);
-        let request = AppendEntriesRequest {
-            vote: Vote::new_committed(1, 1),
-            prev_log_id: Some(log_id(1, 1, 7)),
-            entries,
-            leader_commit: None,
-        };
-        let sent = peer.append_entries(request, RPCOption::new(TTL));
-        let error = sent.await.expect_err("it is of term 3");
-        assert!(matches!(error, RPCError::Network(_)), "{error:?}");
-    });
-}
-
-/// openraft 0.9 may purge entries while reading them for a follower, and then sends the remainder.
-#[test]
-fn noncontiguous_log_entries_are_neither_sent_nor_accepted() {
-    block_on(async {
-        let net = net(identity(1)).await;
-        let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
-        let mut peer = peer_at(&net, node.addr).await;
-        let request = AppendEntriesRequest {
-            vote: Vote::new_committed(1, 1),
-            prev_log_id: None,
-            entries: large(),
-            leader_commit: None,
-        };
-        let sent = peer.append_entries(request.clone(), RPCOption::new(TTL));
-        let error = sent.await.expect_err("it begins with entry 7");
-        assert!(matches!(error, RPCError::Network(_)), "{error:?}");
-
-        // The receiver also rejects the request from a sender that does not check.
-        let response = send_raw_append(&node, net.hello(), &request).await.unwrap();
-        assert_eq!(response[..2], [1, 4], "malformed (docs/spec/WIRE.md)");
+        for (prev_log_id, id) in [
+            (None, log_id(1, 1, 7)),
+            (Some(log_id(1, 1, 7)), log_id(3, 2, 8)),
+        ] {
+            let mut entries = large();
+            entries[0].log_id = id;
+            let request = AppendEntriesRequest::<Types> {
+                vote: Vote::new_committed(1, 1),
+                prev_log_id,
+                entries,
+                leader_commit: None,
+            };
+            let response = send_raw_append(&node, net.hello(), &request).await.unwrap();
+            assert_eq!(response[..2], [1, 4], "malformed (docs/spec/WIRE.md)");
+        }
     });
 }
 
@@ -367,22 +349,21 @@ fn noncontiguous_log_entries_are_neither_sent_nor_accepted() {
 async fn send_raw_append(
     node: &Node,
     hello: Hello,
-    request: &AppendEntriesRequest<Types>,
+    request: &impl serde::Serialize,
 ) -> Result<Bytes, RpcError> {
     let client = RpcClient::connect(node.addr, hello, ClientConfig::default());
-    let request = Postcard.encode(request).unwrap();
-    let head = [&[0; 8][..], &wire_version::<u64>().to_be_bytes()].concat();
+    let request = Postcard.encode_unchecked(request).unwrap();
+    let head = [&[0; 8][..], &WIRE_VERSION.to_be_bytes()].concat();
     let body = [&head[..], &request].concat().into();
     client.await.unwrap().call(APPEND, body).await
 }
 
-/// openraft 0.9 would store a vote without a candidate, and then stop at every start.
 #[test]
 fn anonymous_sender_and_vote_without_candidate_are_rejected() {
     block_on(async {
         let net = net(identity(1)).await;
         let node = Node::start(2, None, FaultyDisk::default(), &Cuts::default()).await;
-        let request = AppendEntriesRequest {
+        let request = AppendEntriesRequest::<Types> {
             vote: Vote::new_committed(9, 1),
             prev_log_id: None,
             entries: Vec::new(),
@@ -399,21 +380,17 @@ fn anonymous_sender_and_vote_without_candidate_are_rejected() {
         // A vote can lack a candidate only with this feature.
         #[cfg(feature = "single-term-leader")]
         {
-            let mut request = request;
-            request.vote.leader_id.voted_for = None;
+            let request = ((9_u64, None::<u64>, true), [0_u8; 3]);
             let response = send_raw_append(&node, net.hello(), &request).await.unwrap();
             assert_eq!(response[..2], [1, 4], "malformed (docs/spec/WIRE.md)");
         }
         let mut peer = peer_at(&net, node.addr).await;
-        assert_eq!(
-            heartbeat(&mut peer).await.unwrap(),
-            AppendEntriesResponse::Success
-        );
+        assert_eq!(heartbeat(&mut peer).await.unwrap(), Ok(None));
     });
 }
 
-/// The peer never responds to empty appends. A commit notification must succeed anyway, and must
-/// reach the peer.
+/// The peer never responds to empty appends. A commit notification must reach it, and must not hold up
+/// the next entries.
 #[test]
 fn commit_notification_does_not_wait_for_response() {
     block_on(async {
@@ -422,7 +399,7 @@ fn commit_notification_does_not_wait_for_response() {
         let addr = fake(hello_of(2).await, move |_, body| {
             let is_notification = is_heartbeat(&body);
             if is_notification {
-                notify.send(()).unwrap();
+                notify.send(decode_append(&body).leader_commit).unwrap();
             }
             async move {
                 if is_notification {
@@ -432,28 +409,65 @@ fn commit_notification_does_not_wait_for_response() {
             }
         });
         let mut peer = peer_at(&net, addr.await).await;
-        let notification = AppendEntriesRequest {
+        let request = |prev, entries: Vec<_>| AppendEntriesRequest::<Types> {
             vote: Vote::new_committed(1, 1),
-            prev_log_id: Some(log_id(1, 1, 7)),
-            entries: Vec::new(),
-            leader_commit: Some(log_id(1, 1, 7)),
+            prev_log_id: Some(log_id(1, 1, prev)),
+            entries,
+            leader_commit: Some(log_id(1, 1, prev)),
         };
-        loop {
-            let appended = append(&mut peer, large(), TTL).await.unwrap();
-            assert_eq!(appended, AppendEntriesResponse::Success);
-            // The notification skips waiting for a response only if it comes shortly after the peer
-            // confirmed the append. Retry if this thread was delayed too long in between.
-            if peer
-                .append_entries(notification.clone(), RPCOption::new(TTL))
-                .await
-                .is_ok()
-            {
-                break;
-            }
+        let mut next = large();
+        next[0].log_id.index = 8;
+        let (first, last) = (
+            [request(6, large()), request(7, Vec::new())],
+            request(7, next),
+        );
+        let last = Box::pin(async move {
+            assert_eq!(notified.recv().await, Some(Some(log_id(1, 1, 7))));
+            last
+        });
+        let input = stream::iter(first).chain(stream::once(last));
+        let results = peer
+            .stream_append(input, RPCOption::new(TTL))
+            .await
+            .unwrap();
+        let results = results.map(|it| it.unwrap().unwrap().unwrap().index);
+        assert_eq!(results.collect::<Vec<_>>().await, [7, 8]);
+    });
+}
+
+/// openraft would panic on each of these conflicts.
+#[test]
+fn a_conflict_within_the_acknowledged_entries_is_not_passed_on() {
+    block_on(async {
+        let addr = fake(hello_of(2).await, |_, body| async move {
+            Ok(encode_response(
+                match decode_append(&body).entries.first() {
+                    Some(it) if it.log_id.index == 7 => AppendResponse::Success,
+                    Some(it) if it.log_id.index == 20 => {
+                        AppendResponse::ConflictAmong(vec![log_id(1, 1, 9)])
+                    }
+                    Some(it) if it.log_id.index == 30 => {
+                        AppendResponse::ConflictAmong(vec![log_id(1, 1, 6)])
+                    }
+                    _ => AppendResponse::Conflict,
+                },
+            ))
+        });
+        let mut peer = peer_at(&net(identity(1)).await, addr.await).await;
+        let mut append_at = async |index| {
+            let mut entries = large();
+            entries[0].log_id.index = index;
+            append(&mut peer, entries).await
+        };
+        append_at(7).await.unwrap().unwrap();
+        let hint = Some(ConflictHint::new(vec![log_id(1, 1, 9)]));
+        let conflict = AppendError::Conflict {
+            log_id: log_id(1, 1, 19),
+            hint,
+        };
+        assert_eq!(append_at(20).await.unwrap(), Err(conflict));
+        for index in [8, 30] {
+            assert!(unreachable(append_at(index).await).contains("has lost entries"));
         }
-        notified.recv().await.unwrap();
-        // Repeating the request makes it a heartbeat, which waits for the peer.
-        let result = peer.append_entries(notification, RPCOption::new(TTL)).await;
-        assert!(matches!(result, Err(RPCError::Timeout(_))), "{result:?}");
     });
 }

@@ -11,23 +11,22 @@ use aqueduct_clusters::mode;
 use aqueduct_raft::{
     LogConfig, PreVoteTransport, RaftNet, RaftPeer, RaftProfile, RaftServer, RedbLog, elections,
 };
-use openraft::error::{
-    Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
-    Unreachable,
-};
+use futures_util::{Stream, StreamExt};
+use openraft::async_runtime::WatchReceiver;
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
+use openraft::type_config::alias::VoteOf;
 use openraft::{
-    AnyError, BasicNode, Config, OptionalSend, Raft, RaftNetwork, RaftNetworkFactory, Snapshot,
-    SnapshotPolicy, Vote,
+    BasicNode, Config, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2, SnapshotPolicy,
 };
 use tokio::task::JoinSet;
 
 use crate::raft::faulty_disk::FaultyDisk;
-use crate::raft::machine::Machine;
+use crate::raft::machine::{Data, Machine, Snapshot};
 use crate::raft::{Types, identity};
 
 /// The timeout for any step of a test. It only detects hangs, and asserts nothing about speed.
@@ -42,7 +41,7 @@ fn config(profile: &RaftProfile) -> Arc<Config> {
     Arc::new(Config {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
-        ..profile.config("test").unwrap()
+        ..profile.growing_config("test").unwrap()
     })
 }
 
@@ -60,9 +59,9 @@ impl Cuts {
         self.0.lock().unwrap().clear();
     }
 
-    fn check(&self, from: u64, to: u64) -> Result<(), Unreachable> {
+    fn check(&self, from: u64, to: u64) -> Result<(), Unreachable<Types>> {
         if self.0.lock().unwrap().contains(&(from, to)) {
-            return Err(Unreachable::new(&AnyError::error("the link is cut")));
+            return Err(Unreachable::from_string("the link is cut"));
         }
         Ok(())
     }
@@ -99,8 +98,8 @@ impl PreVoteTransport<Types> for CutNet {
         &self,
         target: u64,
         node: BasicNode,
-        request: VoteRequest<u64>,
-    ) -> Option<VoteResponse<u64>> {
+        request: VoteRequest<Types>,
+    ) -> Option<VoteResponse<Types>> {
         self.cuts.check(self.me, target).ok()?;
         self.net.ask(target, node, request).await
     }
@@ -110,46 +109,60 @@ impl PreVoteTransport<Types> for CutNet {
     }
 }
 
-type Rpc<T, E = RaftError<u64>> = Result<T, RPCError<u64, BasicNode, E>>;
+type Rpc<T> = Result<T, RPCError<Types>>;
 
-impl RaftNetwork<Types> for CutPeer {
+impl RaftNetworkV2<Types> for CutPeer {
+    type SnapshotData = Data;
+
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<u64>> {
+    ) -> Rpc<AppendResult<Types>> {
         self.cuts.check(self.link.0, self.link.1)?;
         self.peer.append_entries(rpc, option).await
     }
 
-    async fn install_snapshot(
-        &mut self,
-        rpc: InstallSnapshotRequest<Types>,
+    /// The stream ends at the first request on a cut link.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
         option: RPCOption,
-    ) -> Rpc<InstallSnapshotResponse<u64>, RaftError<u64, InstallSnapshotError>> {
-        self.cuts.check(self.link.0, self.link.1)?;
-        self.peer.install_snapshot(rpc, option).await
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<Types>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        let (cuts, (from, to)) = (self.cuts.clone(), self.link);
+        let input = input.take_while(move |_| std::future::ready(cuts.check(from, to).is_ok()));
+        Box::pin(async move {
+            self.cuts.check(from, to)?;
+            self.peer.stream_append(input, option).await
+        })
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Rpc<VoteResponse<u64>> {
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Rpc<VoteResponse<Types>> {
         self.cuts.check(self.link.0, self.link.1)?;
         self.peer.vote(rpc, option).await
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<u64>,
-        snapshot: Snapshot<Types>,
+        vote: VoteOf<Types>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         self.cuts.check(self.link.0, self.link.1)?;
         self.peer
             .full_snapshot(vote, snapshot, cancel, option)
             .await
     }
 
-    fn backoff(&self) -> Backoff {
+    fn backoff(&self) -> Option<Backoff> {
         self.peer.backoff()
     }
 }
@@ -161,7 +174,7 @@ pub(crate) struct Node {
     pub(crate) disk: FaultyDisk,
     pub(crate) machine: Machine,
     pub(crate) net: RaftNet<Types>,
-    pub(crate) raft: Raft<Types>,
+    pub(crate) raft: Raft<Types, Machine>,
     _server: RaftServer,
     /// The election task, which is aborted when the node is dropped.
     _elections: JoinSet<()>,
@@ -250,7 +263,7 @@ impl Node {
         });
         if applied.await.is_err() {
             let found = self.machine.strings().len();
-            let metrics = self.raft.metrics().borrow().clone();
+            let metrics = self.raft.metrics().borrow_watched().clone();
             panic!(
                 "node {} has {found} of {} strings: {metrics}",
                 self.id,

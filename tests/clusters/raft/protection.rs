@@ -12,6 +12,8 @@ use aqueduct::msg::{Codec, Hello, Postcard, ServerConfig, Status, code};
 use aqueduct::tokio::Listener;
 use aqueduct_raft::internal::PRE_VOTE;
 use aqueduct_raft::{OpenError, RedbLog, RefusalCause};
+use openraft::async_runtime::WatchReceiver;
+use openraft::impls::ProgressResponder;
 use openraft::raft::VoteResponse;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{BasicNode, ServerState, Vote};
@@ -63,7 +65,7 @@ fn leader_survives_follower_that_lost_entries() {
             write(&nodes, 3, &mut written).await;
             let at = leader(&nodes).await;
             let has_all = || {
-                let metrics = nodes[at].raft.metrics().borrow().clone();
+                let metrics = nodes[at].raft.metrics().borrow_watched().clone();
                 metrics.replication.unwrap()[&id].map(|it| it.index) == metrics.last_log_index
             };
             until(has_all).await;
@@ -72,7 +74,7 @@ fn leader_survives_follower_that_lost_entries() {
             if is_protected {
                 let refusal = timeout(STEP_TIMEOUT, back.net.refused()).await.unwrap();
                 assert_eq!(refusal.cause, RefusalCause::Stale);
-                until(|| back.raft.metrics().borrow().state == ServerState::Shutdown).await;
+                until(|| back.raft.metrics().borrow_watched().state == ServerState::Shutdown).await;
             } else {
                 let heard = back.raft.with_raft_state(|it| it.vote_last_modified());
                 let started = heard.await.unwrap();
@@ -90,7 +92,7 @@ fn leader_survives_follower_that_lost_entries() {
             assert!(
                 nodes
                     .iter()
-                    .all(|it| it.raft.metrics().borrow().running_state.is_ok())
+                    .all(|it| it.raft.metrics().borrow_watched().running_state.is_ok())
             );
         });
     }
@@ -140,7 +142,7 @@ fn node_that_refuses_reserve_does_not_agree_to_a_new_cluster() {
         let asked = Arc::new(AtomicU32::new(0));
         let count = asked.clone();
         let answer = move |cx: CallCx, _: bytes::Bytes| {
-            let empty = VoteResponse::new(Vote::new(0, 2_u64), None, true);
+            let empty = VoteResponse::<Types>::new(Vote::new(0, 2), None, true);
             std::future::ready(match cx.method {
                 PRE_VOTE => Ok(Postcard.encode(&(0_u8, empty)).unwrap()),
                 _ => match count.fetch_add(1, Ordering::Relaxed) {
@@ -169,11 +171,15 @@ fn leader_replicates_during_fsync_but_commits_after_fsync() {
         let (lead, behind, other) = (&nodes[at], &nodes[(at + 1) % 3], &nodes[(at + 2) % 3]);
         let before = lead.machine.strings();
         other.wait_for_strings(&before).await;
-        let last = lead.raft.metrics().borrow().last_log_index;
+        let last = lead.raft.metrics().borrow_watched().last_log_index;
         // With one follower stalled, a quorum needs the leader's own disk.
         let stalls = [lead.disk.stall(), behind.disk.stall()];
-        let response = lead.raft.client_write_ff("unsynced".into()).await.unwrap();
-        until(|| other.raft.metrics().borrow().last_log_index > last).await;
+        let (responder, response) = ProgressResponder::complete_only();
+        let proposed = lead
+            .raft
+            .client_write_ff("unsynced".into(), Some(responder));
+        proposed.await.unwrap();
+        until(|| other.raft.metrics().borrow_watched().last_log_index > last).await;
         sleep(Duration::from_millis(200)).await;
         assert!(
             nodes
@@ -210,20 +216,16 @@ fn leadership_is_handed_over_without_an_election_timeout() {
     }
 }
 
-/// In openraft, a new leader refuses to vote for others until one leader lease has passed since its
-/// election.
+/// A new leader's followers all hold its lease, which its consent must end.
 #[test]
-fn leadership_transfer_waits_one_lease_period_after_election() {
+fn a_new_leader_hands_over_in_one_election() {
     block_on(async {
-        let nodes = cluster(3, &Cuts::default()).await;
-        write(&nodes, 1, &mut Vec::new()).await;
+        let nodes = cluster(5, &Cuts::default()).await;
         let mut old = &nodes[leader(&nodes).await];
-        let lease = Duration::from_millis(old.raft.config().election_timeout_max);
         for _ in 0..3 {
-            let elected = old.raft.with_raft_state(|state| state.vote_last_modified());
-            let elected = elected.await.unwrap().unwrap();
+            let term = old.raft.metrics().borrow_watched().current_term;
             let successor = old.net.hand_over(&old.raft).await.expect("a successor");
-            assert!(elected.elapsed() > lease);
+            assert_eq!(old.raft.metrics().borrow_watched().current_term, term + 1);
             old = nodes.iter().find(|node| node.id == successor).unwrap();
             let leads = old.raft.wait(Some(STEP_TIMEOUT));
             leads.state(ServerState::Leader, "").await.unwrap();

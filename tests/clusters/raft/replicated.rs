@@ -63,8 +63,10 @@ fn a_node_restarts_after_power_loss_while_it_installs_a_snapshot() {
         let reached = cluster.trap(4, Step::Replace);
         cluster.heal();
         let held = reached.await;
-        until(|| cluster.status(4).purged_index > 0).await;
-        let purged = cluster.status(4).purged_index;
+        let purged = (1..=3)
+            .map(|id| cluster.status(id).purged_index)
+            .min()
+            .unwrap();
         cluster.lose_power(&[4], held).await;
         cluster.launch(4).await;
         assert!(cluster.status(4).applied_index >= purged);

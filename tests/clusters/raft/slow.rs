@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use aqueduct_raft::RaftProfile;
 use aqueduct_testkit::relay::{Impairments, Relay};
-use openraft::{BasicNode, ServerState};
+use aqueduct_testkit::tier;
+use openraft::async_runtime::WatchReceiver;
+use openraft::{BasicNode, LinearizerOption, ServerState};
 use tokio::time::{sleep, timeout};
 
 use crate::raft::block_on;
@@ -37,12 +39,14 @@ fn members(nodes: &[Node]) -> BTreeMap<u64, BasicNode> {
 }
 
 /// Puts a relay between each pair of nodes, and returns them by caller and target.
-fn separate(nodes: &[Node], rtt: Duration) -> BTreeMap<(u64, u64), Relay> {
+fn separate(nodes: &[Node], rtt: Duration, loss: f64) -> BTreeMap<(u64, u64), Relay> {
     let mut relays = BTreeMap::new();
     for from in nodes {
         for to in nodes.iter().filter(|to| to.id != from.id) {
             let impairments = Impairments {
                 delay: rtt / 2,
+                loss,
+                seed: from.id * 10 + to.id,
                 ..Impairments::default()
             };
             let relay = Relay::start(to.addr, impairments);
@@ -92,10 +96,36 @@ fn cluster_on_slow_disks_serves_and_fails_over() {
         nodes.remove(leader(&nodes).await).stop().await;
         write_and_read(&nodes, &mut written).await;
         for node in &nodes {
-            let term = node.raft.metrics().borrow().current_term;
+            let term = node.raft.metrics().borrow_watched().current_term;
             assert!(term < 10, "three elections took {term} terms");
             assert!(!node.net.timeout_extension().is_zero());
         }
+    });
+}
+
+/// openraft's own lease is shorter than a round trip in the first case, and than a commit in the second.
+#[test]
+fn default_timeouts_keep_a_leader_on_a_long_lossy_path_and_on_very_slow_disks() {
+    let ms = Duration::from_millis;
+    let check = async |rtt, loss, sync| {
+        let (mut nodes, mut written) = (Vec::new(), Vec::new());
+        for id in 1..=3 {
+            nodes.push(start(id, &RaftProfile::lan(), sync).await);
+        }
+        let _relays = separate(&nodes, rtt, loss);
+        nodes[0].raft.initialize(members(&nodes)).await.unwrap();
+        write_and_read(&nodes, &mut written).await;
+        let lead = &nodes[leader(&nodes).await];
+        let term = lead.raft.metrics().borrow_watched().current_term;
+        for number in 0..tier(4, 60) {
+            let written = lead.raft.client_write(number.to_string()).await.unwrap();
+            assert_eq!(written.log_id.leader_id.term, term);
+            sleep(ms(400)).await;
+        }
+    };
+    block_on(async {
+        // A commit takes two syncs here.
+        tokio::join!(check(ms(400), 0.02, ms(0)), check(ms(0), 0.0, ms(250)));
     });
 }
 
@@ -145,7 +175,10 @@ fn deposed_leader_refuses_reads_even_before_its_quorum_timeout() {
         for id in [2, 3] {
             nodes.push(start(id, &RaftProfile::lan(), Duration::ZERO).await);
         }
-        let (relays, mut written) = (separate(&nodes, Duration::from_millis(160)), Vec::new());
+        let (relays, mut written) = (
+            separate(&nodes, Duration::from_millis(160), 0.0),
+            Vec::new(),
+        );
         nodes[0].raft.initialize(members(&nodes)).await.unwrap();
         write_and_read(&nodes, &mut written).await;
         assert_eq!(leader(&nodes).await, 0);
@@ -155,9 +188,13 @@ fn deposed_leader_refuses_reads_even_before_its_quorum_timeout() {
         }
         write_and_read(&nodes, &mut written).await;
         assert!(old.net.has_quorum());
-        assert_eq!(old.raft.metrics().borrow().state, ServerState::Leader);
+        assert_eq!(
+            old.raft.metrics().borrow_watched().state,
+            ServerState::Leader
+        );
         let reads = old.net.read_batcher(old.raft.clone());
         reads.linearizable().await.unwrap_err();
-        old.raft.ensure_linearizable().await.unwrap_err();
+        let fresh = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(SLOW_SYNC);
+        old.raft.ensure_linearizable(fresh).await.unwrap_err();
     });
 }

@@ -9,19 +9,21 @@ use aqueduct::msg::tokio::{BodyReader, CallCx, Reply, RpcClient, RpcServer, Serv
 use aqueduct::msg::{CallOptions, ClientConfig, ServerConfig, Status};
 use aqueduct::tokio::{Endpoint, Listener};
 use aqueduct_raft::RaftNet;
-use aqueduct_raft::internal::{SNAPSHOT, wire_version};
+use aqueduct_raft::internal::log_id;
+use aqueduct_raft::internal::{SNAPSHOT, WIRE_VERSION};
 use aqueduct_testkit::tier;
 use bytes::Bytes;
-use openraft::error::{Fatal, ReplicationClosed, StreamingError};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
-use openraft::storage::Snapshot;
-use openraft::testing::log_id;
-use openraft::{BasicNode, RaftNetwork, RaftNetworkFactory, SnapshotMeta, Vote};
+use openraft::type_config::alias::VoteOf;
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2, SnapshotMeta, Vote};
 use tokio::sync::Notify;
 
 use crate::block_on_unguarded;
 use crate::raft::cluster::{cluster, leader, write};
 use crate::raft::faulty_disk::FaultyDisk;
+use crate::raft::machine::Snapshot;
 use crate::raft::node::{Cuts, Node, STEP_TIMEOUT};
 use crate::raft::{Types, block_on, identity};
 use crate::solo::own_machine;
@@ -48,7 +50,7 @@ fn r13_follower_behind_purged_log_gets_snapshot() {
         for node in &nodes {
             node.wait_for_strings(&written).await;
             node.raft.trigger().snapshot().await.unwrap();
-            let last = node.raft.metrics().borrow().last_applied.unwrap();
+            let last = node.raft.metrics().borrow_watched().last_applied.unwrap();
             let wait = node.raft.wait(Some(STEP_TIMEOUT));
             wait.snapshot(last, "a snapshot").await.unwrap();
             node.raft.trigger().purge_log(last.index).await.unwrap();
@@ -57,7 +59,7 @@ fn r13_follower_behind_purged_log_gets_snapshot() {
         }
         let node = Node::start(id, Some(addr), disk, &cuts).await;
         node.wait_for_strings(&written).await;
-        let snapshot = node.raft.metrics().borrow().snapshot;
+        let snapshot = node.raft.metrics().borrow_watched().snapshot;
         assert!(snapshot.is_some(), "the follower installed a snapshot");
     });
 }
@@ -94,7 +96,7 @@ fn r17_large_entries_during_snapshot_cause_no_election() {
             wait.purged(Some(applied), "purged").await.unwrap();
         }
         let terms = |nodes: &[Node]| {
-            let term = |node: &Node| node.raft.metrics().borrow().current_term;
+            let term = |node: &Node| node.raft.metrics().borrow_watched().current_term;
             nodes.iter().map(term).collect::<Vec<_>>()
         };
         let before = terms(&nodes);
@@ -113,19 +115,18 @@ fn r17_large_entries_during_snapshot_cause_no_election() {
         }
         node.wait_for_strings(&written).await;
         assert_eq!(node.machine.padding_mib.load(Ordering::Relaxed), mib);
-        assert!(node.raft.metrics().borrow().snapshot.is_some());
+        assert!(node.raft.metrics().borrow_watched().snapshot.is_some());
         assert_eq!(terms(&nodes), before, "no election took place");
     });
 }
 
-fn snapshot(bytes: usize) -> Snapshot<Types> {
+fn snapshot(bytes: usize) -> Snapshot {
     Snapshot {
         meta: SnapshotMeta {
             last_log_id: Some(log_id(1, 1, 9)),
-            snapshot_id: "9".to_owned(),
             ..SnapshotMeta::default()
         },
-        snapshot: Box::new(Cursor::new(vec![7; bytes])),
+        snapshot: Cursor::new(vec![7; bytes]),
     }
 }
 
@@ -179,10 +180,7 @@ async fn net_with_peer(service: impl Service) -> (RaftNet<Types>, BasicNode) {
 }
 
 /// Sends a snapshot of this size to a service that never installs it, and returns the error.
-async fn send_until_error(
-    service: impl Service,
-    bytes: usize,
-) -> StreamingError<Types, Fatal<u64>> {
+async fn send_until_error(service: impl Service, bytes: usize) -> StreamingError<Types> {
     let (mut net, node) = net_with_peer(service).await;
     let mut peer = net.new_client(2, &node).await;
     let option = RPCOption::new(Duration::from_millis(100));
@@ -237,9 +235,9 @@ fn r2_cancelling_snapshot_returns_closed_error_and_notifies_receiver() {
 /// Encodes a snapshot request as in `docs/spec/WIRE.md`, with the given data and trailer.
 fn encode_request(data: &[u8], sum: u32, bytes: u64) -> Vec<u8> {
     let snapshot = snapshot(0);
-    let meta = postcard_of(&(Vote::<u64>::new_committed(1, 1), snapshot.meta));
+    let meta = postcard_of(&(VoteOf::<Types>::new_committed(1, 1), snapshot.meta));
     let mut body = vec![0; 8];
-    body.extend(wire_version::<u64>().to_be_bytes());
+    body.extend(WIRE_VERSION.to_be_bytes());
     body.extend(u32::try_from(meta.len()).unwrap().to_be_bytes());
     body.extend(meta);
     for chunk in data.chunks(70_000) {
@@ -302,7 +300,7 @@ fn r13_corrupt_or_truncated_snapshot_is_not_installed() {
             assert_eq!(response[..2], [1, kind], "{text}");
         }
         assert_eq!(node.machine.strings().len(), 0);
-        let metrics = node.raft.metrics().borrow().clone();
+        let metrics = node.raft.metrics().borrow_watched().clone();
         assert_eq!(metrics.running_state, Ok(()), "the node keeps running");
         assert_eq!(metrics.snapshot, None);
     });

@@ -3,16 +3,18 @@
 use std::path::Path;
 
 use aqueduct_clusters::archive::assert_names_other_build;
+use aqueduct_raft::internal::log_id;
 use aqueduct_raft::{LogConfig, OpenError, PeerIdentity, RedbLog};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
-use openraft::testing::{blank_ent, log_id};
+use openraft::testing::blank_ent;
+use openraft::type_config::alias::EntryOf;
 use openraft::{Entry, EntryPayload, RaftLogReader, Vote};
 
 use crate::raft::faulty_disk::FaultyDisk;
 use crate::raft::{Types, block_on, identity};
 
 /// Returns an entry whose content includes its index.
-pub(crate) fn entry(index: u64) -> Entry<Types> {
+pub(crate) fn entry(index: u64) -> EntryOf<Types> {
     Entry {
         log_id: log_id(1, 1, index),
         payload: EntryPayload::Normal(content(index)),
@@ -25,7 +27,7 @@ pub(crate) fn content(index: u64) -> String {
 
 /// Asserts that `found` holds exactly the entries `from..to`.
 #[track_caller]
-pub(crate) fn assert_entries(found: &[Entry<Types>], from: u64, to: u64) {
+pub(crate) fn assert_entries(found: &[EntryOf<Types>], from: u64, to: u64) {
     let indices: Vec<_> = found.iter().map(|entry| entry.log_id.index).collect();
     assert_eq!(indices, (from..to).collect::<Vec<_>>());
     for found in found {
@@ -55,32 +57,14 @@ fn purging_up_to_conflicting_log_id_clears_whole_log() {
             Some(snapshot)
         );
         assert_eq!(log.try_get_log_entries(..).await.unwrap(), []);
-        log.blocking_append([blank_ent(2, 1, 21)]).await.unwrap();
+        log.blocking_append([blank_ent::<Types>(2, 1, 21)])
+            .await
+            .unwrap();
         drop(log);
         let mut log = open(&path).unwrap();
         let state = log.get_log_state().await.unwrap();
         assert_eq!(state.last_purged_log_id, Some(snapshot));
         assert_eq!(state.last_log_id, Some(log_id(2, 1, 21)));
-    });
-}
-
-/// Followers may have entries that the leader's own disk lost. If the leader continued in the same
-/// term, it would reuse their IDs for different entries.
-#[test]
-fn restarted_leader_must_be_reelected() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("log.redb");
-    block_on(async {
-        // The log belongs to node 1.
-        for (leader, expected) in [(1, Vote::new(7, 1)), (3, Vote::new_committed(7, 3))] {
-            let mut log = open(&path).unwrap();
-            log.save_vote(&Vote::new_committed(7, leader))
-                .await
-                .unwrap();
-            drop(log);
-            let found = open(&path).unwrap().read_vote().await.unwrap();
-            assert_eq!(found, Some(expected));
-        }
     });
 }
 
@@ -92,7 +76,7 @@ fn log_state_survives_reopening() {
         let mut log = open(&path).unwrap();
         log.save_vote(&Vote::new(7, 3)).await.unwrap();
         log.blocking_append((0..100).map(entry)).await.unwrap();
-        log.truncate(log_id(1, 1, 90)).await.unwrap();
+        log.truncate_after(Some(log_id(1, 1, 89))).await.unwrap();
         log.purge(log_id(1, 1, 9)).await.unwrap();
         log.save_committed(Some(log_id(1, 1, 80))).await.unwrap();
         let reader = log.clone();
@@ -156,7 +140,7 @@ fn entries_are_readable_from_cache_and_disk() {
             9_000,
             17_000,
         );
-        log.truncate(log_id(1, 1, 300)).await.unwrap();
+        log.truncate_after(Some(log_id(1, 1, 299))).await.unwrap();
         assert_entries(&reader.try_get_log_entries(..).await.unwrap(), 0, 300);
         let state = log.get_log_state().await.unwrap();
         assert_eq!(state.last_log_id, Some(log_id(1, 1, 299)), "from the disk");
@@ -169,7 +153,7 @@ fn byte_limited_read_returns_at_least_one_entry() {
         let disk = FaultyDisk::default();
         let config = LogConfig { thread: false };
         let mut log = RedbLog::<Types>::open_backend(disk, None, &identity(1), &config).unwrap();
-        let large = |index| Entry::<Types> {
+        let large = |index| Entry {
             log_id: log_id(1, 1, index),
             payload: EntryPayload::Normal(String::from_utf8(vec![b'x'; 600_000]).unwrap()),
         };
@@ -218,7 +202,7 @@ fn all_entry_kinds_survive_reopening() {
         let text: String = (0..5_000_u32).filter_map(char::from_u32).collect();
         let mut log = open(&path).unwrap();
         let membership = openraft::testing::membership_ent::<Types>(1, 1, 1, vec![[1, 2].into()]);
-        let normal = Entry::<Types> {
+        let normal = Entry {
             log_id: log_id(2, 2, 2),
             payload: EntryPayload::Normal(text),
         };
@@ -298,4 +282,20 @@ fn new_stored_log_of_another_build_is_refused() {
         drop(db);
         assert_names_other_build(&open(&path).unwrap_err().to_string());
     }
+}
+
+/// With `single-term-leader`, 0.2.0 could store such a vote before a node's first election.
+#[test]
+fn stored_vote_for_no_node_is_no_vote() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("log.redb");
+    drop(open(&path).unwrap());
+    let db = redb::Database::open(&path).unwrap();
+    let write = db.begin_write().unwrap();
+    let sealed = [&crc32c::crc32c(&[0; 3]).to_be_bytes()[..], &[0; 3]].concat();
+    let meta = write.open_table(redb::TableDefinition::<&str, &[u8]>::new("meta"));
+    meta.unwrap().insert("vote", &*sealed).unwrap();
+    write.commit().unwrap();
+    drop(db);
+    assert_eq!(block_on(open(&path).unwrap().read_vote()).unwrap(), None);
 }

@@ -200,7 +200,10 @@ fn a_member_of_too_old_a_release_is_named() {
         let log = RedbLog::open(parent.path().join("log.redb"), &me).unwrap();
         let endpoint = Endpoint::bind(&members[1].1).await.unwrap();
         let listener = endpoint.listen().unwrap();
-        let net = RaftNet::builder(endpoint, me).log(&log).build().unwrap();
+        let net = RaftNet::<super::Types>::builder(endpoint, me)
+            .log(&log)
+            .build()
+            .unwrap();
         let settings = Arc::new(RaftProfile::lan().config("old").unwrap());
         let raft = Raft::new(2, settings, net.clone(), log, Machine::default());
         let _server = net.serve(listener, raft.await.unwrap());

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 /// The cluster ID that the `aqueduct` command uses.
 pub const CLUSTER: u128 = 0x6b76_6578;
 
-/// The releases, oldest first, as built with openraft's `single-term-leader`.
+/// The releases, oldest first, as built with `single-term-leader`.
 const SINGLE_LEADER: &[&str] = &[
     "caf9491", "09db6343", "05ccb487", "fe9ba310", "38c18224", "929e5b1c", "6c17852b",
 ];
@@ -79,8 +79,8 @@ impl Archive {
 
 pub fn assert_names_other_build(error: &str) {
     let cause = match cfg!(feature = "single-term-leader") {
-        true => "written by a build without openraft's feature `single-term-leader`",
-        false => "written by a build with openraft's feature `single-term-leader`",
+        true => "written by a build without the feature `single-term-leader`",
+        false => "written by a build with the feature `single-term-leader`",
     };
     assert!(error.contains(cause), "{error}");
     assert!(

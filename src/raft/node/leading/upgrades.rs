@@ -19,19 +19,13 @@ impl Leading {
     /// Runs until the cluster has reached this program's last stage, or Raft has stopped.
     pub(in crate::node) async fn upgrade_cluster(self: Arc<Self>) {
         let newest = Stage::Version(self.store.format.versions.newest());
-        let (mut metrics, mut stage) = (
-            self.local.raft.server_metrics(),
-            self.store.stage.subscribe(),
-        );
+        let (monitor, mut stage) = (&self.local.monitor, self.store.stage.subscribe());
         let upgrading = async {
-            while metrics
-                .wait_for(|it| it.state == ServerState::Leader)
+            while let Some(()) = monitor
+                .until(|it| (it.state == ServerState::Leader).then_some(()))
                 .await
-                .is_ok()
             {
-                let _ = Term::current(&self.local.raft)
-                    .wait(self.upgrade_to(newest))
-                    .await;
+                let _ = Term::current(monitor).wait(self.upgrade_to(newest)).await;
                 self.obstacle.send_replace(None);
             }
         };

@@ -67,10 +67,9 @@ impl Running {
                     _ => break,
                 }
             }
-            self.session.on_expired(ticket);
-            if attempts.lock().maybe_applied {
-                return Err(RequestError::Unknown("its session has expired".into()));
-            }
+            let maybe_applied = attempts.lock().maybe_applied;
+            let expired = self.session.on_expired(ticket, maybe_applied);
+            expired.map_err(RequestError::Unknown)?;
         }
     }
 
@@ -158,24 +157,10 @@ impl Running {
         Here: Future<Output = Result<T, AttemptError>>,
         There: Future<Output = Result<T, AttemptError>>,
     {
-        let attempt = || async {
-            let result = match self.leading.check_leading() {
-                Ok(()) => here().await,
-                Err(RequestError::NotLeader(leader)) => there(leader).await,
-                Err(error) => Err(error.into()),
-            };
-            match result {
-                Err(AttemptError::Other(
-                    RequestError::Unavailable(why) | RequestError::Unknown(why),
-                )) => {
-                    attempts.lock().why = Some(why);
-                    None
-                }
-                Err(AttemptError::Other(RequestError::NotLeader(_))) => None,
-                result => Some(result.map_err(RequestError::from)),
-            }
-        };
-        let served = self.leading.local.until_served(attempt).await;
+        let here = || async { attempts.settle(here().await) };
+        let there = |leader| async { attempts.settle(there(leader).await) };
+        let on_wait = |why| _ = attempts.settle::<T>(Err(RequestError::of(why).into()));
+        let served = self.leading.local.at_leader(here, there, on_wait).await;
         served.unwrap_or_else(|| Err(self.leading.why_stopped()))
     }
 
@@ -219,6 +204,20 @@ impl Attempts {
         self.lock().maybe_applied =
             before || matches!(&result, Err(AttemptError::Other(it)) if it.maybe_applied());
         result
+    }
+
+    /// Returns the result of an attempt, or `None` if another must follow.
+    fn settle<T>(&self, result: Result<T, AttemptError>) -> Option<Result<T, RequestError>> {
+        match result {
+            Err(AttemptError::Other(
+                RequestError::Unavailable(why) | RequestError::Unknown(why),
+            )) => {
+                self.lock().why = Some(why);
+                None
+            }
+            Err(AttemptError::Other(RequestError::NotLeader(_))) => None,
+            result => Some(result.map_err(RequestError::from)),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Found> {

@@ -196,13 +196,12 @@ impl Running {
     /// Completes when the leader may have changed since this call, or Raft has stopped. The future
     /// does not keep the files open.
     pub(in crate::node) fn changed(&self) -> Boxed<'static, ()> {
-        let mut metrics = self.leading.local.raft.server_metrics();
+        let mut monitor = self.leading.local.monitor.subscribe();
         let mut is_partitioned = self.leading.local.is_partitioned.clone();
-        metrics.mark_unchanged();
         is_partitioned.mark_unchanged();
         Box::pin(async move {
             tokio::select! {
-                _ = metrics.changed() => {}
+                _ = monitor.changed() => {}
                 Ok(()) = is_partitioned.changed() => {}
             }
         })
@@ -211,7 +210,7 @@ impl Running {
     fn waiting_for(&self) -> Vec<u64> {
         let local = &self.leading.local;
         match self.config.members.keys().next() {
-            _ if local.raft.data_metrics().borrow().last_log.is_some() => Vec::new(),
+            _ if local.monitor.data().last_log.is_some() => Vec::new(),
             Some(founder) if *founder != local.id => vec![*founder],
             _ => local.net.awaited(),
         }
@@ -224,7 +223,7 @@ impl Running {
             self.leading.local.reachable_leader(),
             self.leading.local.members(),
         );
-        let data = local.raft.data_metrics().borrow().clone();
+        let data = local.monitor.data().clone();
         let problems = local.problems().into_iter().map(|it| (it.id, it.text));
         let known_at = members.get_node(&local.id).map(|it| &it.addr);
         let misplaced = known_at

@@ -1,13 +1,9 @@
 //! Keeps openraft's complaints about ordinary events out of the application's log.
 //!
-//! openraft 0.9 logs two warnings and an error for every attempt, which is dozens of lines a second while a
-//! member is down. Fewer attempts would delay the member's return. The network logs each change of a
-//! member's state instead. openraft also warns of each vote that arrives after the majority, which
-//! happens in every election.
+//! openraft warns of every failed call, which is dozens of lines a second while a member is down. Fewer
+//! attempts would delay the member's return. The network logs each change of a member's state instead.
+//! openraft also warns of each vote that arrives after the majority, which happens in every election.
 
-use std::fmt::Debug;
-
-use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::{Interest, NoSubscriber};
@@ -49,7 +45,7 @@ impl Subscriber for Quiet {
     }
 
     fn event(&self, event: &Event<'_>) {
-        if !is_repetitive(event.metadata()) && !is_about_a_late_message(event) {
+        if !is_repetitive(event.metadata()) {
             self.0.event(event);
         }
     }
@@ -61,20 +57,11 @@ impl Subscriber for Quiet {
 }
 
 fn is_repetitive(metadata: &Metadata<'_>) -> bool {
-    let targets = [
-        "openraft::replication",
-        "openraft::engine::handler::replication_handler",
-    ];
-    *metadata.level() <= Level::WARN && targets.contains(&metadata.target())
-}
-
-/// The module has other warnings, and only the text tells them apart.
-fn is_about_a_late_message(event: &Event<'_>) -> bool {
-    let (metadata, mut is_late) = (event.metadata(), false);
-    if *metadata.level() == Level::WARN && metadata.target() == "openraft::core::raft_core" {
-        event.record(&mut |_: &Field, value: &dyn Debug| {
-            is_late |= format!("{value:?}").starts_with("A message will be ignored because vote");
-        });
+    match metadata.target() {
+        "openraft::core::raft_core" | "openraft::core::heartbeat::failure_log" => {
+            *metadata.level() == Level::WARN
+        }
+        "openraft::engine::handler::replication_handler" => *metadata.level() <= Level::WARN,
+        target => target.starts_with("openraft::replication") && *metadata.level() <= Level::WARN,
     }
-    is_late
 }

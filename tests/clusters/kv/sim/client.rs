@@ -6,8 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aqueduct_kv::internal::Requests;
 use aqueduct_kv::{Answer, Cmd, Expect, Refusal, Request, Versioned};
 use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -58,7 +60,7 @@ impl Node {
         if !self.has_quorum(world.begin()) {
             return None;
         }
-        let written = self.raft.client_write(vec![request]).await.ok()?;
+        let written = self.raft.client_write(Requests(vec![request])).await.ok()?;
         written.data.into_iter().next()
     }
 
@@ -80,7 +82,7 @@ impl Node {
 
     /// Asks the leader for the index that must be applied before a read that starts now.
     async fn read_index(&self, world: &World) -> Option<u64> {
-        let leader = self.raft.metrics().borrow().current_leader?;
+        let leader = self.raft.metrics().borrow_watched().current_leader?;
         let mut leads = self.clone();
         if leader != self.id {
             world.transmit(self.id, leader).await;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use aqueduct_testkit::tier;
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{heal_and_verify, leader, others, put, run_scenario};
@@ -14,7 +15,7 @@ async fn replaced(world: &World, dead: u64) -> Duration {
     let begin = Instant::now();
     loop {
         let leads = world.nodes().into_iter().any(|node| {
-            let state = node.raft.metrics().borrow().state;
+            let state = node.raft.metrics().borrow_watched().state;
             node.id != dead && state == ServerState::Leader
         });
         if leads {
@@ -61,7 +62,7 @@ fn r7_rejoining_node_does_not_depose_the_leader() {
         put(&mut client, 1).await?;
         let leads = leader(&world).await?;
         let elections = world.elections();
-        let term = leads.raft.metrics().borrow().current_term;
+        let term = leads.raft.metrics().borrow_watched().current_term;
         for alone in others(&world, leads.id) {
             world.partition(&[alone]);
             world.run_for(profile().election_max * 10).await?;
@@ -69,7 +70,7 @@ fn r7_rejoining_node_does_not_depose_the_leader() {
             world.run_for(profile().election_max * 3).await?;
         }
         assert_eq!(world.elections(), elections, "the leader stays");
-        assert_eq!(leads.raft.metrics().borrow().current_term, term);
+        assert_eq!(leads.raft.metrics().borrow_watched().current_term, term);
         heal_and_verify(&world, &mut client, 1).await
     });
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use super::net::Impairments;
@@ -50,7 +51,7 @@ fn leader(world: &World, nodes: u64) -> u64 {
     let running = world.nodes();
     let leads = running
         .iter()
-        .find(|node| node.raft.metrics().borrow().state == ServerState::Leader);
+        .find(|node| node.raft.metrics().borrow_watched().state == ServerState::Leader);
     leads.map_or_else(|| random_node(world, nodes), |node| node.id)
 }
 

@@ -13,9 +13,12 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use aqueduct::msg::{Codec, Postcard};
+use aqueduct_raft::internal::{CommittedLeaderId, LogId};
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{BasicNode, CommittedLeaderId, Entry, LogId, RaftMetrics, ServerState, Vote};
+use openraft::type_config::alias::{EntryOf, VoteOf};
+use openraft::vote::RaftLeaderId;
+use openraft::{RaftMetrics, ServerState};
 
 use super::machine::Types;
 
@@ -27,19 +30,19 @@ pub(crate) struct Invariants(Arc<Mutex<Observed>>);
 struct Observed {
     /// The node that won each of openraft's leader IDs. A leader ID is a term, or a (term, node)
     /// pair if openraft allows several leaders per term.
-    leaders: BTreeMap<CommittedLeaderId<u64>, u64>,
+    leaders: BTreeMap<CommittedLeaderId, u64>,
     /// The predecessor and content of each entry.
-    entries: BTreeMap<LogId<u64>, (Option<LogId<u64>>, Bytes)>,
+    entries: BTreeMap<LogId, (Option<LogId>, Bytes)>,
     committed: BTreeMap<u64, Bytes>,
-    votes: BTreeMap<u64, Vote<u64>>,
-    applied: BTreeMap<u64, Option<LogId<u64>>>,
+    votes: BTreeMap<u64, VoteOf<Types>>,
+    applied: BTreeMap<u64, Option<LogId>>,
     /// The first violation.
     violation: Option<String>,
     /// A checksum of all applied entries, in order.
     trace: u32,
 }
 
-fn bytes(entry: &Entry<Types>) -> Bytes {
+fn bytes(entry: &EntryOf<Types>) -> Bytes {
     Postcard.encode(entry).unwrap()
 }
 
@@ -64,7 +67,7 @@ impl Invariants {
         self.observed().trace
     }
 
-    pub(crate) fn on_applied(&self, node: u64, entry: &Entry<Types>) {
+    pub(crate) fn on_applied(&self, node: u64, entry: &EntryOf<Types>) {
         let (index, bytes) = (entry.log_id.index, bytes(entry));
         let mut observed = self.observed();
         observed.trace = crc32c::crc32c_append(observed.trace, &node.to_be_bytes());
@@ -97,7 +100,7 @@ impl Invariants {
         }
     }
 
-    pub(crate) fn on_vote(&self, node: u64, vote: Vote<u64>) {
+    pub(crate) fn on_vote(&self, node: u64, vote: VoteOf<Types>) {
         let mut observed = self.observed();
         let before = observed.votes.insert(node, vote);
         if before.is_some_and(|before| before.leader_id() > vote.leader_id()) {
@@ -110,11 +113,10 @@ impl Invariants {
         self.observed().applied.remove(&node);
     }
 
-    pub(crate) fn check_invariants(&self, metrics: &RaftMetrics<u64, BasicNode>) {
+    pub(crate) fn check_invariants(&self, metrics: &RaftMetrics<Types>) {
         let (node, mut observed) = (metrics.id, self.observed());
         if metrics.state == ServerState::Leader {
-            let id = metrics.vote.leader_id();
-            let id = CommittedLeaderId::new(id.term, id.voted_for().unwrap_or_default());
+            let id = metrics.vote.leader_id().to_committed();
             let leader = *observed.leaders.entry(id).or_insert(node);
             if leader != node {
                 observed.record_violation(format!("{leader} and {node} lead as {id:?}"));

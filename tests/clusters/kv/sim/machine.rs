@@ -1,16 +1,17 @@
 //! [`Machine`], which wraps `KvStore` as a simulated node's state machine and checks each entry
 //! that it applies.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use aqueduct_kv::{Answer, Cmd, Expect, KvStore, KvTypes, Limits, Request, StateMachine};
-use aqueduct_raft::internal::Transfer;
-use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::{
-    BasicNode, Entry, EntryPayload, LogId, RaftSnapshotBuilder, SnapshotMeta, StorageError,
-    StoredMembership,
-};
+use aqueduct_kv::internal::Requests;
+use aqueduct_kv::{Answer, Cmd, Expect, KvStore, Limits, StateMachine};
+use aqueduct_raft::ReceiveSnapshot;
+use aqueduct_raft::internal::{Adapter, LeaderId, LogId, StoredMembership, Transfer};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::{EntryOf, SnapshotMetaOf, SnapshotOf};
+use openraft::{EntryPayload, RaftSnapshotBuilder};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::Mutation;
@@ -22,15 +23,14 @@ use crate::kv::identity;
 openraft::declare_raft_types!(
     /// The store's openraft type configuration, with the simulated runtime.
     pub(crate) Types:
-        D = Vec<Request>,
+        D = Requests,
         R = Vec<Answer>,
-        NodeId = u64,
-        Node = BasicNode,
-        SnapshotData = Transfer<StateMachine>,
+        LeaderId = LeaderId,
         AsyncRuntime = SimRuntime
 );
 
-type Outcome<T> = Result<T, StorageError<u64>>;
+pub(crate) type File = Transfer<StateMachine>;
+pub(crate) type Snapshot = SnapshotOf<Types, File>;
 
 /// A simulated node's state machine. Clones share the store.
 #[derive(Clone, Debug)]
@@ -60,25 +60,25 @@ impl Machine {
         }
     }
 
-    /// Converts an entry to the store's type, and injects the compare-and-swap bug if it is
-    /// enabled.
-    fn convert_entry(&self, entry: Entry<Types>) -> Entry<KvTypes> {
-        let payload = match entry.payload {
-            EntryPayload::Blank => EntryPayload::Blank,
-            EntryPayload::Membership(membership) => EntryPayload::Membership(membership),
-            EntryPayload::Normal(mut requests) => {
-                for request in &mut requests {
-                    if let (Mutation::Swap, Cmd::Cas { expect, .. }) =
-                        (self.mutation, &mut request.cmd)
-                    {
-                        *expect = Expect::Exists;
-                    }
+    /// Injects the compare-and-swap bug, if it is enabled.
+    fn mutate(&self, entry: &mut EntryOf<Types>) {
+        if let (Mutation::Swap, EntryPayload::Normal(requests)) =
+            (self.mutation, &mut entry.payload)
+        {
+            for request in &mut requests.0 {
+                if let Cmd::Cas { expect, .. } = &mut request.cmd {
+                    *expect = Expect::Exists;
                 }
-                EntryPayload::Normal(requests)
             }
-        };
-        let log_id = entry.log_id;
-        Entry { log_id, payload }
+        }
+    }
+
+    fn adapter(&self) -> impl ReceiveSnapshot<Types, SnapshotData = File> + use<> {
+        Adapter(self.store.clone())
+    }
+
+    pub(crate) fn begin_receiving_snapshot(&self) -> Option<File> {
+        block_on(self.adapter().begin_receiving_snapshot()).ok()
     }
 }
 
@@ -109,58 +109,47 @@ pub(crate) fn close(file: &mut Transfer<StateMachine>) -> Option<()> {
     block_on(file.shutdown()).ok()
 }
 
-fn snapshot(from: Snapshot<KvTypes>) -> Snapshot<Types> {
-    let Snapshot { meta, snapshot } = from;
-    Snapshot { meta, snapshot }
-}
-
 impl RaftSnapshotBuilder<Types> for Machine {
-    async fn build_snapshot(&mut self) -> Outcome<Snapshot<Types>> {
-        block_on(self.store.build_snapshot()).map(snapshot)
+    type SnapshotData = File;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        block_on(block_on(self.adapter().get_snapshot_builder()).build_snapshot())
     }
 }
 
 impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = File;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Outcome<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
-        block_on(self.store.applied_state())
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        block_on(self.adapter().applied_state())
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Outcome<Vec<Vec<Answer>>>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + Send,
-        I::IntoIter: Send,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let entries: Vec<_> = entries.into_iter().collect();
-        for entry in &entries {
-            self.invariants.on_applied(self.node, entry);
-        }
-        let entries = entries.into_iter().map(|entry| self.convert_entry(entry));
-        let entries: Vec<_> = entries.collect();
-        block_on(self.store.apply(entries))
+        let entries = entries.map_ok(|(mut entry, responder)| {
+            self.invariants.on_applied(self.node, &entry);
+            self.mutate(&mut entry);
+            (entry, responder)
+        });
+        block_on(self.adapter().apply(entries))
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Outcome<Box<Transfer<StateMachine>>> {
-        block_on(self.store.begin_receiving_snapshot())
-    }
-
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta<u64, BasicNode>,
-        snapshot: Box<Transfer<StateMachine>>,
-    ) -> Outcome<()> {
-        block_on(self.store.install_snapshot(meta, snapshot))
+        meta: &SnapshotMetaOf<Types>,
+        file: File,
+    ) -> io::Result<()> {
+        block_on(self.adapter().install_snapshot(meta, file))
     }
 
-    async fn get_current_snapshot(&mut self) -> Outcome<Option<Snapshot<Types>>> {
-        let current = block_on(self.store.get_current_snapshot())?;
-        Ok(current.map(snapshot))
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        block_on(self.adapter().get_current_snapshot())
     }
 }

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aqueduct_testkit::tier;
+use openraft::async_runtime::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, RaftMetrics};
 use tokio::time::{sleep, timeout};
 
 use super::faults::inject_faults;
+use super::machine::Types;
 use super::scenarios::{leader, others, run_scenario};
 use super::world::{Node, World, profile};
 use super::{FAULT_PHASE, Mutation, in_virtual_time, recovery, run_under, seeds};
@@ -18,15 +20,15 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// Returns the node with the highest term among those that consider themselves the leader.
 fn latest_leader(world: &World) -> Option<Node> {
-    let leads = |node: &Node| node.raft.metrics().borrow().state.is_leader();
+    let leads = |node: &Node| node.raft.metrics().borrow_watched().state.is_leader();
     let leaders = world.nodes().into_iter().filter(leads);
-    leaders.max_by_key(|node| node.raft.metrics().borrow().current_term)
+    leaders.max_by_key(|node| node.raft.metrics().borrow_watched().current_term)
 }
 
 /// Returns whether the leader stays a member until it has proposed both entries of the change to
 /// `voters`: the joint configuration and the final one. openraft asserts this, and the store's
 /// service checks it.
-fn stays_for_both_entries(leader: &RaftMetrics<u64, BasicNode>, voters: &BTreeSet<u64>) -> bool {
+fn stays_for_both_entries(leader: &RaftMetrics<Types>, voters: &BTreeSet<u64>) -> bool {
     let members = leader.membership_config.membership();
     let next = members.get_joint_config().last().unwrap();
     let stays = next == voters || next.contains(&leader.id) || voters.contains(&leader.id);
@@ -39,7 +41,7 @@ async fn change(world: &World, voters: BTreeSet<u64>) -> bool {
     let Some(Node { raft, process, .. }) = latest_leader(world) else {
         return false;
     };
-    if !stays_for_both_entries(&raft.metrics().borrow(), &voters) {
+    if !stays_for_both_entries(&raft.metrics().borrow_watched(), &voters) {
         return false;
     }
     let nodes = voters
@@ -99,22 +101,28 @@ fn r12_membership_changes_under_faults_stay_linearizable() {
 /// Shows why the store refuses to remove the leader if there are only two voters. The leader
 /// crashes while it alone has the final configuration entry. After its restart it does not
 /// campaign, because that entry removes it, and it does not vote for a node that lacks the entry.
-/// If a future openraft elects a leader in this case, the store can allow the removal.
 #[test]
 fn r12_two_node_cluster_stalls_if_leader_crashes_removing_itself() {
     for nodes in [2, 3] {
         run_scenario(nodes, async |world, _| {
             let leads = leader(&world).await?;
             world.converged(recovery()).await?;
-            let last_log = || leads.raft.metrics().borrow().last_log_index.unwrap();
-            let (joint, stay) = (last_log() + 1, others(&world, leads.id));
-            world.links().entries_to = joint;
+            let last_log = || {
+                leads
+                    .raft
+                    .metrics()
+                    .borrow_watched()
+                    .last_log_index
+                    .unwrap()
+            };
+            let (shared, stay) = (last_log(), others(&world, leads.id));
+            world.links().entries_to = shared;
             assert!(
                 timeout(PAUSE, leads.raft.change_membership(stay, false))
                     .await
                     .is_err()
             );
-            assert_eq!(last_log(), joint + 1, "it alone has the last entry");
+            assert_eq!(last_log(), shared + 1, "it alone has the last entry");
             world.kill(leads.id, 0);
             world.heal().await;
             world.run_for(recovery() * 3).await?;

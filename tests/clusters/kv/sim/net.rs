@@ -1,30 +1,28 @@
 //! A simulated network ([`Links`]) that delays, duplicates and drops messages, and openraft's
 //! connection to a node ([`Peer`]).
 //!
-//! As in production (`RaftPeer`), a call that gets no response within three quarters of its timeout
-//! reports the peer as unreachable, and `QuorumGuard` pauses the sending of a leader that has no
-//! quorum.
+//! A call that gets no response within three quarters of its timeout reports the peer as unreachable.
+//! As in production (`RaftPeer`), `QuorumGuard` pauses the sending of a leader that has no quorum.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aqueduct::time::Time;
-use aqueduct_raft::{PreVoteTransport, QuorumGuard, would_vote};
+use aqueduct_raft::internal::since_quorum;
+use aqueduct_raft::{PreVoteTransport, QuorumGuard, handle_vote, would_vote};
 use aqueduct_testkit::random::Random;
-use openraft::error::{
-    Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
-    Unreachable,
-};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{AnyError, BasicNode, RaftNetwork, RaftNetworkFactory, Snapshot, Vote};
+use openraft::type_config::alias::VoteOf;
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::machine::{Types, close, content, fill};
+use super::machine::{File, Snapshot, Types, close, content, fill};
 use super::world::{Node, World, profile};
 
 /// The backoff between attempts to reach an unresponsive node.
@@ -144,8 +142,8 @@ impl PreVoteTransport<Types> for Net {
         &self,
         target: u64,
         _node: BasicNode,
-        request: VoteRequest<u64>,
-    ) -> Option<VoteResponse<u64>> {
+        request: VoteRequest<Types>,
+    ) -> Option<VoteResponse<Types>> {
         if !self.world.links().auto_elections {
             return None;
         }
@@ -160,14 +158,15 @@ impl PreVoteTransport<Types> for Net {
 
 /// Returns whether the quorum guard lets this node send requests as the leader.
 pub(crate) fn may_send(guard: &Mutex<QuorumGuard>, begin: Instant, node: &Node) -> bool {
-    let since = node.raft.data_metrics().borrow().millis_since_quorum_ack;
+    let (server, data) = (node.raft.server_metrics(), node.raft.data_metrics());
+    let since = since_quorum(&server.borrow_watched(), &data.borrow_watched());
     let now = Time::ZERO + begin.elapsed();
     let mut guard = guard.lock().unwrap();
-    guard.may_send(now, since.map(Duration::from_millis))
+    guard.may_send(now, since)
 }
 
-fn unreachable(why: &str) -> Unreachable {
-    Unreachable::new(&AnyError::error(why))
+fn unreachable(why: &str) -> Unreachable<Types> {
+    Unreachable::from_string(why)
 }
 
 impl Peer {
@@ -177,7 +176,7 @@ impl Peer {
         &self,
         limit: Duration,
         ask: impl Fn(Node) -> F + Send + Sync + 'static,
-    ) -> Result<T, Unreachable> {
+    ) -> Result<T, Unreachable<Types>> {
         let trip = async {
             let copy = self.world.transmit(self.me, self.target).await;
             let node = self.world.node(self.target)?;
@@ -204,36 +203,19 @@ impl Peer {
     }
 }
 
-type Rpc<T, E = RaftError<u64>> = Result<T, RPCError<u64, BasicNode, E>>;
+type Rpc<T> = Result<T, RPCError<Types>>;
 
-/// Returns whether the entries follow `prev_log_id` in the log of the request's leader.
-///
-/// openraft 0.9 reads entries some time after it decides to send them. By then they may have been
-/// purged, or replaced by a new leader's.
-fn entries_match_leader(rpc: &AppendEntriesRequest<Types>) -> bool {
-    let Some(first) = rpc.entries.first().map(|entry| entry.log_id) else {
-        return true;
-    };
-    let follows = first.index == rpc.prev_log_id.map_or(0, |before| before.index + 1);
-    let last = rpc.entries.last().map(|entry| entry.log_id.leader_id.term);
-    let is_of_now = last.is_none_or(|term| term <= rpc.vote.leader_id().term);
-    follows && is_of_now && rpc.prev_log_id <= Some(first)
-}
+impl RaftNetworkV2<Types> for Peer {
+    type SnapshotData = File;
 
-impl RaftNetwork<Types> for Peer {
     async fn append_entries(
         &mut self,
         mut rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<u64>> {
+    ) -> Rpc<AppendResult<Types>> {
         let me = self.world.node(self.me);
         if me.is_none_or(|me| !may_send(&self.guard, self.world.begin(), &me)) {
             return Err(unreachable("no quorum answers").into());
-        }
-        if !entries_match_leader(&rpc) {
-            return Err(
-                unreachable("the log has changed since it was decided to send this").into(),
-            );
         }
         self.world.invariants().on_append(self.me, &rpc);
         let (count, entries_to) = (rpc.entries.len(), self.world.links().entries_to);
@@ -242,31 +224,23 @@ impl RaftNetwork<Types> for Peer {
         if count > 0 && last.is_none() {
             return Err(unreachable("these entries are blocked").into());
         }
-        let is_cut = rpc.entries.len() < count;
         let ask = move |node: Node| {
             let rpc = rpc.clone();
             async move { node.raft.append_entries(rpc).await.ok() }
         };
-        Ok(match self.call(option.soft_ttl(), ask).await? {
-            AppendEntriesResponse::Success if is_cut => AppendEntriesResponse::PartialSuccess(last),
-            answer => answer,
-        })
+        Ok(self.call(option.soft_ttl(), ask).await?)
     }
 
-    async fn install_snapshot(
+    async fn vote(
         &mut self,
-        _rpc: InstallSnapshotRequest<Types>,
-        _option: RPCOption,
-    ) -> Rpc<InstallSnapshotResponse<u64>, RaftError<u64, InstallSnapshotError>> {
-        Err(unreachable("snapshots are sent whole").into())
-    }
-
-    async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Rpc<VoteResponse<u64>> {
+        rpc: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Rpc<VoteResponse<Types>> {
         let (invariants, target) = (self.world.invariants().clone(), self.target);
         let ask = move |node: Node| {
             let (rpc, invariants) = (rpc.clone(), invariants.clone());
             async move {
-                let answer = node.raft.vote(rpc).await.ok()?;
+                let answer = handle_vote(&node.raft, rpc).await.ok()?;
                 invariants.on_vote(target, answer.vote);
                 Some(answer)
             }
@@ -276,18 +250,18 @@ impl RaftNetwork<Types> for Peer {
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<u64>,
-        snapshot: Snapshot<Types>,
+        vote: VoteOf<Types>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let Snapshot { meta, snapshot } = snapshot;
-        let bytes = content(*snapshot).ok_or_else(|| unreachable("it cannot be read"))?;
+        let bytes = content(snapshot).ok_or_else(|| unreachable("it cannot be read"))?;
         let (me, world) = (self.me, self.world.clone());
         let ask = move |node: Node| {
             let (meta, bytes, world) = (meta.clone(), bytes.clone(), world.clone());
             async move {
-                let mut snapshot = node.raft.begin_receiving_snapshot().await.ok()?;
+                let mut snapshot = node.machine.begin_receiving_snapshot()?;
                 let (first, rest) = bytes.split_at(bytes.len() / 2);
                 fill(&mut snapshot, first)?;
                 let ends = world.links().crash_mid_snapshot.take();
@@ -308,7 +282,7 @@ impl RaftNetwork<Types> for Peer {
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(PAUSE))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(PAUSE)))
     }
 }

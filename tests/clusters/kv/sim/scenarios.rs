@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use aqueduct_kv::internal::Requests;
 use aqueduct_kv::{Answer, Cmd, Request};
 use aqueduct_testkit::{in_seed_set, tier};
+use openraft::async_runtime::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers};
 use tokio::time::timeout;
 
@@ -94,7 +96,7 @@ fn r3_concurrent_campaigns_elect_one_leader() {
         for round in 0..30 {
             for node in world.nodes() {
                 if world.below(2) == 0 {
-                    node.raft.trigger().elect().await.unwrap();
+                    node.raft.trigger().elect(false).await.unwrap();
                 }
             }
             let pause = u64::try_from(world.below(400)).unwrap();
@@ -199,9 +201,9 @@ pub(super) async fn elect(world: &World, id: u64) -> Done {
     // failed attempt, so try several times.
     for _ in 0..4 {
         world.run_for(profile().election_max * 3).await?;
-        node.raft.trigger().elect().await.unwrap();
+        node.raft.trigger().elect(false).await.unwrap();
         world.run_for(profile().election_max).await?;
-        if node.raft.metrics().borrow().state.is_leader() {
+        if node.raft.metrics().borrow_watched().state.is_leader() {
             return Ok(());
         }
     }
@@ -209,7 +211,12 @@ pub(super) async fn elect(world: &World, id: u64) -> Done {
 }
 
 fn last_log(world: &World, id: u64) -> Option<u64> {
-    world.node(id)?.raft.metrics().borrow().last_log_index
+    world
+        .node(id)?
+        .raft
+        .metrics()
+        .borrow_watched()
+        .last_log_index
 }
 
 /// Figure 8 of the Raft paper: server S1's entry from an old term reaches a majority in a later
@@ -228,7 +235,11 @@ fn r9_old_term_entry_is_not_committed_by_counting_replicas() {
         // (a) S1 is the leader, and its entry reaches only S2.
         world.partition(&[s1.id, s2]);
         let write = Request::without_session(Cmd::SessionOpen { client: 8 });
-        let written = timeout(profile().election_max, s1.raft.client_write(vec![write])).await;
+        let written = timeout(
+            profile().election_max,
+            s1.raft.client_write(Requests(vec![write])),
+        )
+        .await;
         assert!(written.is_err() && last_log(&world, s2) == index);
         // (b) S5 is elected without S1 and S2, and writes another entry at this index, which
         // reaches no other node.
@@ -377,7 +388,7 @@ async fn change(world: &World, voters: &[u64]) -> Done {
 /// Waits for any node that considers itself the leader, even if the others disagree.
 async fn leader_of_any(world: &World) -> Result<Node, String> {
     for _ in 0..500 {
-        let leads = |node: &Node| node.raft.metrics().borrow().state.is_leader();
+        let leads = |node: &Node| node.raft.metrics().borrow_watched().state.is_leader();
         if let Some(node) = world.nodes().into_iter().find(leads) {
             return Ok(node);
         }
@@ -489,7 +500,13 @@ fn r13_lagging_follower_gets_snapshot_despite_crashes() {
             let has_ended = world.links().crash_mid_snapshot.is_none();
             assert!(has_ended, "a snapshot is on its way by then");
             heal_and_verify(&world, &mut client, round * 1_000 + 149).await?;
-            let snapshot = world.node(behind).unwrap().raft.metrics().borrow().snapshot;
+            let snapshot = world
+                .node(behind)
+                .unwrap()
+                .raft
+                .metrics()
+                .borrow_watched()
+                .snapshot;
             assert!(snapshot.is_some(), "it came as a snapshot");
         }
         Ok(())

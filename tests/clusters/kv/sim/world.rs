@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aqueduct_raft::{LogConfig, QuorumGuard, RaftProfile, ReadBatcher, RedbLog, elections};
 use aqueduct_testkit::random::Random;
+use openraft::async_runtime::WatchReceiver;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{BasicNode, Config, Raft, ServerState, SnapshotPolicy};
 use tempfile::TempDir;
@@ -47,7 +48,7 @@ struct Shared {
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) process: Process,
-    pub(crate) raft: Raft<Types>,
+    pub(crate) raft: Raft<Types, Machine>,
     pub(crate) machine: Machine,
     pub(crate) reads: ReadBatcher<Types>,
     guard: Arc<Mutex<QuorumGuard>>,
@@ -71,7 +72,7 @@ fn config() -> Arc<Config> {
     Arc::new(Config {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_AFTER),
         max_in_snapshot_log_to_keep: KEPT,
-        ..profile().config("simulated").unwrap()
+        ..profile().growing_config("simulated").unwrap()
     })
 }
 
@@ -276,7 +277,7 @@ impl World {
     pub(crate) fn elections(&self) -> usize {
         for node in self.nodes() {
             self.invariants()
-                .check_invariants(&node.raft.metrics().borrow());
+                .check_invariants(&node.raft.metrics().borrow_watched());
         }
         self.invariants().leaders()
     }
@@ -316,12 +317,12 @@ impl World {
                 let nodes: Vec<_> = of.iter().filter_map(|id| self.node(*id)).collect();
                 let leads = |node: &&Node| {
                     let metrics = node.raft.metrics();
-                    metrics.borrow().state == ServerState::Leader
+                    metrics.borrow_watched().state == ServerState::Leader
                 };
                 let follow = |leader: &Node| {
                     let follows = |node: &Node| {
                         let metrics = node.raft.metrics();
-                        metrics.borrow().current_leader == Some(leader.id)
+                        metrics.borrow_watched().current_leader == Some(leader.id)
                     };
                     nodes.iter().all(follows)
                 };
@@ -344,7 +345,7 @@ impl World {
                 let nodes = self.nodes();
                 let last = nodes.iter().map(|node| {
                     let metrics = node.raft.metrics();
-                    let metrics = metrics.borrow();
+                    let metrics = metrics.borrow_watched();
                     (
                         metrics.last_log_index,
                         metrics.last_applied.map(|id| id.index),

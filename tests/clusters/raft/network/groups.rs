@@ -31,7 +31,7 @@ fn group_is_served_only_between_its_addition_and_removal() {
 
         let before = heartbeat(&mut peer).await.unwrap_err();
         service.add_group(7, second.raft.clone());
-        assert!(heartbeat(&mut peer).await.unwrap().is_success());
+        assert!(heartbeat(&mut peer).await.unwrap().is_ok());
         service.remove_group(7);
         for error in [before, heartbeat(&mut peer).await.unwrap_err()] {
             assert!(
@@ -40,7 +40,7 @@ fn group_is_served_only_between_its_addition_and_removal() {
             );
         }
         for (node, vote) in [
-            (first, Vote::default()),
+            (first, Vote::new(0, 2)),
             (second, Vote::new_committed(1, 1)),
         ] {
             assert_eq!(

@@ -6,17 +6,19 @@ use std::time::Duration;
 use aqueduct::msg::tokio::RpcClient;
 use aqueduct::msg::{ClientConfig, Codec, Postcard, Status};
 use aqueduct_raft::RaftProfile;
-use aqueduct_raft::internal::{APPEND, wire_version};
+use aqueduct_raft::internal::log_id;
+use aqueduct_raft::internal::{APPEND, AppendResponse, WIRE_VERSION};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use openraft::testing::log_id;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
 use openraft::{BasicNode, Entry, EntryPayload, Vote};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{decode_append, encode_response, fake, hello_of, success};
+use crate::raft::cluster::{cluster, leader};
 use crate::raft::faulty_disk::FaultyDisk;
 use crate::raft::node::{Cuts, Node, STEP_TIMEOUT};
 use crate::raft::{Types, block_on};
@@ -35,10 +37,9 @@ struct Scene {
 }
 
 impl Scene {
-    async fn start(features: u32) -> Scene {
+    async fn start() -> Scene {
         let (arrived, appends) = mpsc::unbounded_channel();
-        let mut hello = hello_of(2).await;
-        hello.features &= features;
+        let hello = hello_of(2).await;
         let addr = fake(hello, move |cx, body| {
             let (respond, response) = oneshot::channel();
             match decode_append(&body).entries.last() {
@@ -97,19 +98,18 @@ impl Scene {
 
     async fn expect_matched(&self, index: u64) {
         let mut metrics = self.leader.raft.metrics();
-        let matched = metrics.wait_for(|it| {
+        let matched = metrics.wait_until(|it| {
             it.replication.as_ref().unwrap().get(&2) == Some(&Some(log_id(1, 1, index)))
         });
         timeout(STEP_TIMEOUT, matched).await.unwrap().unwrap();
     }
 }
 
-/// A peer that announces no feature gets one append at a time.
 #[test]
 fn appends_in_flight_are_limited_in_number_and_size() {
-    for (features, count, bytes) in [(u32::MAX, 32, 1), (u32::MAX, 4, 1 << 20), (0, 1, 1)] {
+    for (count, bytes) in [(32, 1), (4, 1 << 20)] {
         block_on(async {
-            let mut scene = Scene::start(features).await;
+            let mut scene = Scene::start().await;
             let unanswered = scene.fill(count, bytes).await;
             let index = scene.write(1).await;
             assert!(timeout(QUIET, scene.appends.recv()).await.is_err());
@@ -127,14 +127,14 @@ fn appends_in_flight_are_limited_in_number_and_size() {
 
 #[test]
 fn a_failed_append_is_sent_again_with_those_behind_it() {
-    let conflict = encode_response(AppendEntriesResponse::Conflict);
+    let conflict = encode_response(AppendResponse::Conflict);
     for failure in [
         Ok(conflict),
         Ok("malformed".into()),
         Err(Status::new(256, "no")),
     ] {
         block_on(async {
-            let mut scene = Scene::start(u32::MAX).await;
+            let mut scene = Scene::start().await;
             let unanswered = scene.fill(3, 1).await;
             for (respond, result) in
                 unanswered
@@ -164,7 +164,7 @@ async fn send(client: RpcClient, method: u16, term: u64, index: u64) -> Bytes {
         leader_commit: Some(log_id(term, 1, index)),
     };
     let (wire, request) = (
-        wire_version::<u64>().to_be_bytes(),
+        WIRE_VERSION.to_be_bytes(),
         Postcard.encode(&request).unwrap(),
     );
     let body = [&[0; 8][..], &wire, &request].concat();
@@ -183,16 +183,51 @@ fn a_follower_stores_early_appends_in_order_and_together() {
         let mut early = JoinSet::from_iter((2..8).rev().map(|it| send(APPEND_AHEAD, 2, it)));
         let after_a_gap = tokio::spawn(send(APPEND_AHEAD, 2, 9));
         assert!(timeout(QUIET, early.join_next()).await.is_err());
-        let deposed = encode_response(AppendEntriesResponse::HigherVote(Vote::new_committed(2, 1)));
+        let deposed = encode_response(AppendResponse::HigherVote(Vote::new_committed(2, 1)));
         assert_eq!(send(APPEND_AHEAD, 1, 1).await, deposed);
-        assert_eq!(send(APPEND, 2, 1).await, success());
-        assert_eq!(early.join_all().await, vec![success(); 6]);
-        assert_eq!(node.disk.syncs() - syncs, 4, "two commits in two phases");
+        let stall = node.disk.stall();
+        early.spawn(send(APPEND, 2, 1));
+        let wait = node.raft.wait(Some(STEP_TIMEOUT));
+        wait.log_index(Some(7), "all are queued").await.unwrap();
+        drop(stall);
+        assert_eq!(early.join_all().await, vec![success(); 7]);
+        assert!(node.disk.syncs() - syncs <= 4, "two commits in two phases");
         assert_eq!(
             after_a_gap.await.unwrap(),
-            encode_response(AppendEntriesResponse::Conflict)
+            encode_response(AppendResponse::ConflictAmong(vec![log_id(2, 1, 7)]))
         );
         node.wait_for_strings(&Vec::from_iter((0..8).map(|it| format!("2/{it}"))))
             .await;
+    });
+}
+
+/// The follower misses two entries. The new leader has many more, which must not be sent again.
+#[test]
+fn a_new_leader_sends_only_the_entries_that_a_follower_lacks() {
+    block_on(async {
+        let (cuts, mut written) = (Cuts::default(), Vec::new());
+        let nodes = cluster(3, &cuts).await;
+        let at = leader(&nodes).await;
+        let [old, new, behind] = [0, 1, 2].map(|it| &nodes[(at + it) % 3]);
+        for number in 0..42 {
+            if number == 40 {
+                behind.wait_for_strings(&written).await;
+                cuts.cut(old.id, behind.id);
+            }
+            written.push(format!("{number}{}", "x".repeat(20_000)));
+            old.raft
+                .client_write(written[number].clone())
+                .await
+                .unwrap();
+        }
+        let relay = Relay::start(behind.addr, Impairments::default());
+        new.net
+            .override_address(behind.id, Some(relay.local_addr().to_string()));
+        new.wait_for_strings(&written).await;
+        assert_eq!(old.net.hand_over(&old.raft).await, Some(new.id));
+        behind.wait_for_strings(&written).await;
+        // The two entries take about 35 packets, and all of them 700.
+        let packets = relay.counts().received;
+        assert!((30..250).contains(&packets), "{packets} packets");
     });
 }

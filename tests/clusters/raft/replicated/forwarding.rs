@@ -6,7 +6,7 @@ use aqueduct::msg::tokio::RpcClient;
 use aqueduct::msg::{ClientConfig, Codec, Hello, Postcard};
 use aqueduct::tokio::Stream;
 use aqueduct_raft::RequestError;
-use aqueduct_raft::internal::wire_version;
+use aqueduct_raft::internal::WIRE_VERSION;
 use aqueduct_testkit::tier;
 use tokio::task::JoinSet;
 
@@ -143,7 +143,7 @@ fn a_leader_refuses_a_proposal_with_the_wrong_key_or_that_would_stop_it() {
             let hello = Hello {
                 cluster: u128::from(crc32c::crc32c(b"trapped")) << 64,
                 node: Postcard.encode(&name).unwrap(),
-                wire: wire_version::<u64>(),
+                wire: WIRE_VERSION,
                 ..Hello::default()
             };
             let stream = Stream::connect_with(&config.members[&leader], &config.transport).await;
