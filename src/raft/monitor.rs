@@ -15,6 +15,10 @@ use tokio::sync::watch;
 
 use crate::types::StandardTypes;
 
+/// How long the metrics are not watched after an update without news. A follower has one for each
+/// append, and waking a further task for it would wake a further thread.
+const QUIET: Duration = Duration::from_millis(5);
+
 /// A view of one Raft, which does not keep it running.
 #[derive(Clone)]
 pub struct Monitor<C: StandardTypes> {
@@ -154,13 +158,13 @@ async fn signal_changes<C: StandardTypes>(
     changed: watch::Sender<()>,
 ) {
     loop {
-        {
-            let now = metrics.borrow_and_update();
-            known.last_leader_contact = now.last_leader_contact;
-            if known != *now {
-                known = now.clone();
-                changed.send_replace(());
-            }
+        let mut now = metrics.borrow_and_update().clone();
+        now.last_leader_contact = known.last_leader_contact;
+        if known == now {
+            tokio::time::sleep(QUIET).await;
+        } else {
+            known = now;
+            changed.send_replace(());
         }
         if metrics.changed().await.is_err() {
             return;

@@ -121,6 +121,11 @@ impl Leading {
         if *self.store.stage.borrow() >= needs {
             return Ok(());
         }
+        // Each write copies its future several times, so this rare and large part is boxed.
+        Box::pin(self.wait_for_stage(needs)).await
+    }
+
+    async fn wait_for_stage(&self, needs: Stage) -> Result<(), RequestError> {
         check_known(&self.store.format.versions, needs)?;
         let (mut stage, mut obstacle) = (self.store.stage.subscribe(), self.obstacle.subscribe());
         let term = Term::current(&self.local.monitor);

@@ -8,7 +8,7 @@ mod quiet;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tracing::dispatcher::{DefaultGuard, set_default};
@@ -56,14 +56,11 @@ impl NodeRuntime {
         &'a self,
         future: impl Future<Output = T> + Send + 'a,
     ) -> Boxed<'a, T> {
-        Box::pin(async move {
-            let mut future = pin!(future);
-            let entered = poll_fn(|cx| {
-                let _entered = self.handle.enter();
-                future.as_mut().poll(cx)
-            });
-            entered.await
-        })
+        let mut future = Box::pin(future);
+        Box::pin(poll_fn(move |cx| {
+            let _entered = self.handle.enter();
+            future.as_mut().poll(cx)
+        }))
     }
 
     pub(super) fn handle(&self) -> &Handle {

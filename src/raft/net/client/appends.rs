@@ -126,13 +126,19 @@ impl<'a, C: NetTypes, S: Stream<Item = Request<C>> + Unpin> Appends<'a, C, S> {
     }
 
     fn on_input(&mut self, request: Option<Request<C>>) {
-        self.notification = None;
+        let was_held = self.notification.take().is_some();
         match request {
             None => self.input = None,
             Some(it) if it.entries.is_empty() && self.sent.is_some() => {
                 self.notification = Some(it)
             }
-            Some(request) => self.parts.push_back(request),
+            Some(request) => {
+                // It carries the commit index, so it counts as the notification.
+                if was_held {
+                    self.notify_at = self.client.peer.clock.now() + NOTIFY_INTERVAL;
+                }
+                self.parts.push_back(request);
+            }
         }
     }
 
