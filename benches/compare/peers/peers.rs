@@ -5,6 +5,7 @@ use std::path::Path;
 
 use aqueduct::msg::tokio::RpcClient;
 use aqueduct::{BusyPoll, Config, EndpointConfig};
+use aqueduct_transports::on_mio::Mio;
 use aqueduct_transports::settings::{Settings, pinned_keys};
 use aqueduct_transports::stream::{Peer, Tasks};
 use aqueduct_transports::{blocking, kernel, on_tokio, quic, tls};
@@ -63,17 +64,22 @@ const THREAD_LOADS: &[Scenario] = &[
     Scenario::BusyPingPong,
     Scenario::ThreadPerConnection,
     Scenario::Incast,
+    Scenario::Downloads1,
+    Scenario::Downloads16,
     Scenario::SmallWrites,
     Scenario::Paced1000,
 ];
 const TASK_LOADS: &[Scenario] = &[
     Scenario::BusyPingPong,
+    Scenario::Downloads1,
+    Scenario::Downloads16,
     Scenario::Echo64,
     Scenario::Echo1000,
     Scenario::Echo10000,
     Scenario::Echo16k,
     Scenario::Http,
 ];
+const MIO_LOADS: &[Scenario] = &[Scenario::Downloads1, Scenario::Echo64];
 const CALLS: &[Scenario] = &[
     Scenario::Calls1,
     Scenario::Calls8,
@@ -89,6 +95,8 @@ pub(crate) const VARIANTS: &[Variant] = &[
     variant("aqueduct", ALL, |_| streams(blocking::Aqueduct::new(Config::new()))).under(THREAD_LOADS),
     variant("aqueduct, tokio", &[Scenario::Veth, Scenario::PingPong], |_| aqueduct_on_tokio(blocking::endpoint())).under(TASK_LOADS),
     variant("aqueduct, tokio, stock", &[], |_| aqueduct_on_tokio(blocking::stock_endpoint())).under(TASK_LOADS),
+    variant("mio TCP", MIO_LOADS, |_| streams(Mio::new(kernel::Kernel::new("cubic"))?)),
+    variant("aqueduct, mio", MIO_LOADS, |_| streams(Mio::new(blocking::Aqueduct::new(Config::new()))?)),
     variant("aqueduct, no spin", IN_TURN, |_| streams(blocking::Aqueduct::new(Config::new().with_busy_poll(BusyPoll::Off)))),
     variant("aqueduct, secure", SECURE, |at| streams(blocking::Aqueduct::new(Settings::load(at)?.for_aqueduct()))),
     variant("aqueduct, pinned keys", SECURE, |at| streams(blocking::Aqueduct::new(pinned_keys(at)?))),

@@ -3,6 +3,7 @@
 mod bulk;
 mod calls;
 mod connects;
+mod downloads;
 mod idle;
 mod incast;
 mod ping_pong;
@@ -49,6 +50,12 @@ pub(crate) enum Scenario {
     ThreadPerConnection,
     /// Client processes that upload at once
     Incast,
+    /// One download, with a thread or task for it in the server
+    #[value(name = "downloads-1")]
+    Downloads1,
+    /// Sixteen downloads at once
+    #[value(name = "downloads-16")]
+    Downloads16,
     /// Echo of 256 bytes on 64 connections
     #[value(name = "echo-64")]
     Echo64,
@@ -157,6 +164,7 @@ mod request {
     pub(super) const CONNECT: u8 = b'c';
     pub(super) const IDLE: u8 = b'i';
     pub(super) const UPLOAD: u8 = b'm';
+    pub(super) const DOWNLOAD: u8 = b'd';
     pub(super) const COUNTS: u8 = b'n';
     pub(super) const REPORT: u8 = b'r';
     pub(super) const ECHO: u8 = b'e';
@@ -227,6 +235,8 @@ impl<P: Peer> Workloads for Streams<P> {
             Scenario::Idle => tasks.run(idle::rest(peer, server, amount.idle)),
             Scenario::ThreadPerConnection => tasks.run(requests::reconnect(peer, server, time)),
             Scenario::Incast => incast::run(&peer, server, amount),
+            Scenario::Downloads1 => downloads::fetch(&peer, server, 1, time),
+            Scenario::Downloads16 => downloads::fetch(&peer, server, 16, time),
             Scenario::Echo64 => requests::saturate(&peer, server, Protocol::SHORT_ECHO, 64, time),
             Scenario::Echo1000 => {
                 requests::saturate(&peer, server, Protocol::SHORT_ECHO, 1_000, time)
@@ -300,6 +310,7 @@ async fn serve_one<S: Stream>(
         [request::IDLE] => idle::serve(stream, served).await,
         [request::REPORT] => idle::report(stream, buffer).await,
         [request::UPLOAD] => incast::serve(stream, buffer, served).await,
+        [request::DOWNLOAD] => downloads::serve(stream, buffer, &served.pattern).await,
         [request::COUNTS] => incast::report(stream, buffer, served).await,
         [request::ECHO] => requests::echo(stream, buffer).await,
         [request::SMALL_WRITES] => small_writes::serve(stream, buffer, &served.pattern).await,

@@ -6,6 +6,7 @@
 pub mod blocking;
 pub mod duplex;
 pub mod kernel;
+pub mod on_mio;
 pub mod on_tokio;
 pub mod quic;
 pub mod settings;

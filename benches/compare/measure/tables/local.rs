@@ -59,12 +59,17 @@ const BLOCKING: Pair = ["aqueduct", "kernel TCP, cubic"];
 const NO_SPIN: Pair = ["aqueduct, no spin", "kernel TCP, cubic"];
 const USUAL_BUFFER: Pair = ["aqueduct, tokio, stock", "tokio TCP"];
 const TOKIO: Pair = ["aqueduct, tokio", "tokio TCP"];
+const MIO: Pair = ["aqueduct, mio", "mio TCP"];
 const RPC: Pair = ["aqueduct RPC", "framing on TCP"];
 
 #[rustfmt::skip]
 const PLAINTEXT_ROWS: &[(Workload, Pair)] = &[
     (BULK, BLOCKING),
     (BULK_CPU, BLOCKING),
+    (Workload("A download on tokio, CPU s/GiB", "downloads-1", "CPU s/GiB", Lower), TOKIO),
+    (Workload("The same with a thread for each connection", "downloads-1", "CPU s/GiB", Lower), BLOCKING),
+    (Workload("The same on mio", "downloads-1", "CPU s/GiB", Lower), MIO),
+    (Workload("16 downloads at once on tokio, CPU s/GiB", "downloads-16", "CPU s/GiB", Lower), TOKIO),
     (RTT, BLOCKING),
     (Workload("The same without busy polling", "ping-pong", "p50 us", Lower), NO_SPIN),
     (Workload("Round trip with one CPU busy, µs", "busy-ping-pong", "p50 us", Lower), BLOCKING),
@@ -76,6 +81,7 @@ const PLAINTEXT_ROWS: &[(Workload, Pair)] = &[
     (Workload("The same, 10,000", "echo-10000", "a second", Higher), TOKIO),
     (Workload("With the usual socket buffer, 1,000", "echo-1000", "a second", Higher), USUAL_BUFFER),
     (Workload("With the usual socket buffer, 10,000", "echo-10000", "a second", Higher), USUAL_BUFFER),
+    (Workload("mio echoes/s, 64 connections", "echo-64", "a second", Higher), MIO),
     (Workload("axum requests/s, 64 connections", "http", "a second", Higher), TOKIO),
     (Workload("tokio RPC of 100 B or bare frames on TCP, CPU µs", "calls-1", "CPU us", Lower), RPC),
     (Workload("The same, 64 callers", "calls-64", "CPU us", Lower), RPC),

@@ -20,14 +20,14 @@ use bytes::Bytes;
 use super::{Figures, figures, request, wide, wrong};
 use crate::system;
 
-const WRITE: usize = 64 << 10;
+pub(super) const WRITE: usize = 64 << 10;
 /// The size of a block in bytes, excluding its `MORE` byte.
 const BLOCK: u64 = 4 << 20;
 const MORE: u8 = 1;
 const END: u8 = 0;
 
 /// Returns the throughput in MB/s, and the CPU seconds of both processes per GiB.
-fn rates(bytes: u64, elapsed: Duration, processor: Duration) -> Figures {
+pub(super) fn rates(bytes: u64, elapsed: Duration, processor: Duration) -> Figures {
     let bytes = bytes as f64;
     figures([
         ("MB/s", bytes / elapsed.as_secs_f64() / 1e6),
