@@ -243,6 +243,49 @@ fn blocked_acceptor_does_not_starve_a_reader() {
     });
 }
 
+/// The download's thread keeps the driver lock from the acceptor between its waits.
+#[test]
+fn acceptor_is_served_during_and_after_a_download() {
+    const LEN: usize = 400_000;
+    let narrow = with(BusyPoll::Off)
+        .with_send_buffer(24_000)
+        .with_receive_window(24_000);
+    for keeps_stream in [false, true] {
+        let narrow = narrow.clone();
+        explore_without_loss(move || {
+            let (listener, address) = listener(&narrow);
+            let server = spawn(move || {
+                let mut download = listener.accept().expect("accept").0;
+                let sending = spawn(move || {
+                    download.write_all(&vec![7; LEN]).expect("open");
+                    keeps_stream.then_some(download)
+                });
+                for _ in 0..2 {
+                    let mut stream = listener.accept().expect("accept").0;
+                    stream.write_all(b"hello").expect("open");
+                }
+                sending.join();
+            });
+            let greet = || {
+                let mut client = Stream::connect_with(address, &narrow).expect("connect");
+                receive(&mut client, b"hello");
+            };
+            let mut download = Stream::connect_with(address, &narrow).expect("connect");
+            receive(&mut download, &vec![7; LEN * 3 / 4]);
+            greet();
+            if keeps_stream {
+                receive(&mut download, &vec![7; LEN / 4]);
+                greet();
+            } else {
+                receive(&mut download, &vec![7; LEN / 4]);
+                download.read_exact(&mut [0]).expect_err("the end");
+                without_timers(greet);
+            }
+            server.join();
+        });
+    }
+}
+
 #[test]
 fn one_thread_reads_two_sockets_alternately() {
     explore_without_loss(|| {

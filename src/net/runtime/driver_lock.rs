@@ -11,8 +11,8 @@
 //! ```
 //!
 //! While the lock is free, the background thread watches the loop from its [`Standby`]. The one
-//! exception is [`Pickup::Deferred`], which never applies while a thread or task waits on the
-//! shard.
+//! exception is [`Pickup::Deferred`], which never applies while a task, a reader or a writer waits on
+//! the shard. A thread in `accept` prevents it too, except during a bulk transfer.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -307,6 +307,7 @@ impl<T> DriverLock<T> {
             loop_state: None,
             has_requested: false,
             is_alone: state.waiting <= 1,
+            is_in_bulk: false,
         };
         if state.ended || state.is_requested {
             return ticket;
@@ -376,10 +377,24 @@ impl<T> DriverLock<T> {
         is_task_driven
     }
 
-    /// Whether the calling thread is the only one that waits on the shard.
-    pub(crate) fn is_sole_waiter(&self) -> bool {
-        let state = self.lock();
-        state.waiting + state.accepting == 1 && !self.has_tasks.load(Ordering::Relaxed)
+    /// Whether no other waiter prevents [`Pickup::Deferred`] when the calling thread leaves.
+    pub(crate) fn may_defer(&self, ticket: &Ticket<T>) -> bool {
+        self.lock().rivals(ticket) == 1 && !self.has_tasks.load(Ordering::Relaxed)
+    }
+
+    /// Records that a connection was released. If its transfer has kept a thread in `accept` from
+    /// being served, that ends now.
+    pub(crate) fn on_release(&self) {
+        let mut state = self.lock();
+        if state.accepting > 0 {
+            self.end_deferral(&mut state);
+        }
+    }
+
+    fn end_deferral(&self, state: &mut State<T>) {
+        if state.is_free() && state.pickup == Pickup::Deferred {
+            self.arrange_pickup(state, Pickup::Immediate);
+        }
     }
 
     /// Records that a task may wait on the shard.
@@ -396,9 +411,7 @@ impl<T> DriverLock<T> {
     fn on_first_task(&self) {
         let mut state = self.lock();
         self.has_tasks.store(true, Ordering::Relaxed);
-        if state.is_free() && state.pickup == Pickup::Deferred {
-            self.arrange_pickup(&mut state, Pickup::Immediate);
-        }
+        self.end_deferral(&mut state);
     }
 
     /// Deregisters a waiting thread, and releases the lock if that thread holds it. Calls
@@ -426,8 +439,7 @@ impl<T> DriverLock<T> {
         } else {
             return;
         }
-        let has_waiters =
-            state.waiting + state.accepting > 0 || self.has_tasks.load(Ordering::Relaxed);
+        let has_waiters = state.rivals(ticket) > 0 || self.has_tasks.load(Ordering::Relaxed);
         if pickup == Pickup::Deferred && has_waiters {
             pickup = Pickup::Immediate;
         }
@@ -445,6 +457,11 @@ impl<T> State<T> {
             Rank::Stream => &mut self.waiting,
             Rank::Accept => &mut self.accepting,
         }
+    }
+
+    /// Returns the number of waiting threads that a deferred pickup after `ticket` must not delay.
+    fn rivals(&self, ticket: &Ticket<T>) -> usize {
+        self.waiting + if ticket.is_in_bulk { 0 } else { self.accepting }
     }
 
     fn is_free(&self) -> bool {
@@ -486,6 +503,7 @@ pub(crate) struct Ticket<T> {
     loop_state: Option<Box<T>>,
     has_requested: bool,
     is_alone: bool,
+    is_in_bulk: bool,
 }
 
 impl<T> Ticket<T> {
@@ -493,6 +511,13 @@ impl<T> Ticket<T> {
     /// it registered, because they need the CPU.
     pub(crate) fn may_spin(&self) -> bool {
         self.is_alone
+    }
+
+    /// Records that the thread is in a bulk transfer, and is expected to block again at once. It then
+    /// admits new connections too. Another driver would wake for each ACK, and wait for the
+    /// connection's lock.
+    pub(crate) fn mark_bulk(&mut self) {
+        self.is_in_bulk = true;
     }
 
     pub(crate) fn role(&self) -> Role {

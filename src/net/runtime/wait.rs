@@ -76,23 +76,33 @@ impl<'s> Waiting<'s> {
         }
     }
 
+    /// Records how the wait went. Returns whether the thread is expected to block again at once.
+    fn end_driving(&mut self) -> bool {
+        let (Some(loop_state), Some(Driving { wait, options })) =
+            (self.ticket.held(), &self.driving)
+        else {
+            return false;
+        };
+        (loop_state.waits()).end(*wait, clock::now(), options.slept, self.is_streaming)
+    }
+
     /// If this thread holds the driver lock, finishes pending work so that the loop can be left
     /// without a driver. The result says how soon the background thread must take over, and is
     /// `None` if the loop has failed.
     fn wind_down(&mut self) -> Option<Pickup> {
+        let is_hot = self.end_driving();
+        if is_hot && self.is_streaming {
+            self.ticket.mark_bulk();
+        }
+        let may_defer = self.ticket.role() == Role::Driver
+            && (is_hot || !Standby::CAN_WATCH)
+            && self.shard.driver_lock.may_defer(&self.ticket);
         let Some(loop_state) = self.ticket.held() else {
             return Some(Pickup::Immediate);
         };
-        let is_hot = self
-            .driving
-            .as_ref()
-            .is_some_and(|Driving { wait, options }| {
-                (loop_state.waits()).end(*wait, clock::now(), options.slept, self.is_streaming)
-            });
         EventLoop::new(self.shard, loop_state).guard(|event_loop| {
             event_loop.flush_remaining();
-            let may_defer = is_hot || !Standby::CAN_WATCH;
-            Ok(if may_defer && self.shard.driver_lock.is_sole_waiter() {
+            Ok(if may_defer {
                 Pickup::Deferred
             } else if Standby::CAN_WATCH && event_loop.finish_pending() {
                 Pickup::OnEvent
