@@ -5,7 +5,8 @@
 //! stream or listener needs two file descriptors for this.
 //!
 //! A program must therefore accept and read until `WouldBlock`. A failure can raise two events:
-//! both report the error, and only the second is writable. There are no priority events.
+//! both report the error, and only the second is writable. Data that is read before its
+//! event is polled can leave a spurious event, as mio allows. There are no priority events.
 //!
 //! ```
 //! # use aqueduct_net as aqueduct;

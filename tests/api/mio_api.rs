@@ -179,6 +179,46 @@ fn reregister_and_deregister_change_the_events() {
     });
 }
 
+#[test]
+fn data_that_was_read_makes_no_later_event_readable() {
+    with_watchdog(|| {
+        let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
+        let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
+        let client = aqueduct::Stream::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut server, _) = listener.accept().unwrap();
+        let mut client = Stream::from_std(client).unwrap();
+        let registry = poll.registry().try_clone().unwrap();
+        registry.register(&mut client, Token(1), both()).unwrap();
+        let mut receive = |poll: &mut Poll, client: &mut Stream| {
+            server.write_all(b"ping").unwrap();
+            expect(poll, Event::is_readable);
+            assert_eq!(client.read(&mut [0; 64]).unwrap(), 4);
+        };
+        // No number of messages fills the socket that signals them.
+        (0..1_000).for_each(|_| receive(&mut poll, &mut client));
+        registry.reregister(&mut client, Token(1), both()).unwrap();
+        poll.poll(&mut events, None).unwrap();
+        assert!(
+            events
+                .iter()
+                .all(|it| it.is_writable() && !it.is_readable())
+        );
+
+        receive(&mut poll, &mut client);
+        let mut written = 0;
+        while let Ok(len) = client.write(&[7; 64 << 10]) {
+            written += len;
+        }
+        server.read_exact(&mut vec![0; written]).unwrap();
+        poll.poll(&mut events, None).unwrap();
+        assert!(
+            events
+                .iter()
+                .all(|it| it.is_writable() && !it.is_readable())
+        );
+    });
+}
+
 /// Waits for an event that is `wanted`.
 fn expect(poll: &mut Poll, wanted: fn(&Event) -> bool) {
     let mut events = Events::with_capacity(4);

@@ -4,10 +4,13 @@
 //!
 //! | State | The watched socket |
 //! |---|---|
-//! | Readable | Has one byte to read |
+//! | Readable | Has a byte to read for each arrival |
 //! | Not writable | Has a full send buffer |
 //! | Closed | Is shut down, for reading or in both directions |
 //! | Failed | Has lost its peer, which had not read everything |
+//!
+//! The bytes stay when the data is read, which saves a system call for each message. epoll looks at
+//! them only for a new event, so they are removed before any that is not an arrival.
 
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
@@ -21,6 +24,8 @@ use socket2::SockRef;
 
 /// The size of the writes that fill the smallest send buffer.
 const FILLER_BYTES: usize = 4_096;
+/// The most bytes in the watched socket. Each takes a kernel buffer of almost a kilobyte.
+const SIGNALS_MAX: usize = 4;
 
 /// How much of a stream has ended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -37,6 +42,8 @@ pub(super) struct Notifier {
     /// It is `None` after a failure.
     other: Option<UnixStream>,
     is_readable: bool,
+    /// The number of bytes in the watched socket.
+    signals: usize,
     is_writable: bool,
     end: End,
     is_registered: bool,
@@ -51,6 +58,7 @@ impl Notifier {
             watched,
             other: Some(other),
             is_readable: false,
+            signals: 0,
             is_writable: true,
             end: End::None,
             is_registered: false,
@@ -59,14 +67,32 @@ impl Notifier {
 
     /// Shows whether there is something to read. If it `is_new`, that raises another event.
     pub(super) fn set_readable(&mut self, is_readable: bool, is_new: bool) {
-        let (End::None, Some(other)) = (self.end, &mut self.other) else {
+        let was_readable = std::mem::replace(&mut self.is_readable, is_readable);
+        if !is_readable || (was_readable && !is_new) || self.end != End::None {
             return;
-        };
-        if self.is_readable && (is_new || !is_readable) {
-            self.is_readable = !check(self.watched.read_exact(&mut [0]));
         }
-        if is_readable && !self.is_readable {
+        if self.signals == SIGNALS_MAX {
+            self.remove_signals();
+        }
+        if let Some(other) = &mut self.other {
             self.is_readable = check(other.write_all(&[0]));
+            self.signals += usize::from(self.is_readable);
+        }
+    }
+
+    fn remove_signals(&mut self) {
+        if check(
+            self.watched
+                .read_exact(&mut [0; SIGNALS_MAX][..self.signals]),
+        ) {
+            self.signals = 0;
+        }
+    }
+
+    /// Keeps the next event from being readable because of data that has been read.
+    fn remove_stale_signals(&mut self) {
+        if !self.is_readable && self.end == End::None {
+            self.remove_signals();
         }
     }
 
@@ -75,12 +101,14 @@ impl Notifier {
     }
 
     pub(super) fn set_writable(&mut self, is_writable: bool) {
+        if self.is_writable == is_writable {
+            return;
+        }
+        self.remove_stale_signals();
         let (End::None | End::Read, Some(other)) = (self.end, &mut self.other) else {
             return;
         };
-        if std::mem::replace(&mut self.is_writable, is_writable) == is_writable {
-            return;
-        }
+        self.is_writable = is_writable;
         let mut filler = [0; FILLER_BYTES];
         let mut step = || match is_writable {
             true => other.read_exact(&mut filler),
@@ -117,6 +145,7 @@ impl Notifier {
         registry: &Registry,
         wanted: Option<(Token, Interest)>,
     ) -> io::Result<()> {
+        self.remove_stale_signals();
         let descriptor = self.watched.as_raw_fd();
         let source = &mut SourceFd(&descriptor);
         match (self.is_registered, wanted) {
