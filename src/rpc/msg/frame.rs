@@ -125,12 +125,13 @@ impl Frame {
     pub fn encode(&self) -> Bytes {
         let ext = 2 + self.ext.encoded_len();
         let mut bytes = BytesMut::with_capacity(HEAD_BYTES + ext + self.payload.len());
-        self.put_into(&mut bytes);
+        self.put_head_into(&mut bytes);
+        bytes.put_slice(&self.payload);
         bytes.freeze()
     }
 
-    /// Like [`Frame::encode`], but appends to an existing buffer.
-    pub(super) fn put_into(&self, bytes: &mut impl BufMut) {
+    /// Appends all of the encoded frame but its payload.
+    pub(super) fn put_head_into(&self, bytes: &mut impl BufMut) {
         let ext = self.ext.encode();
         let len = u32::try_from(self.payload.len()).expect("a payload is bounded by the caller");
         let mut flags = 0;
@@ -150,7 +151,6 @@ impl Frame {
             bytes.put_u16(u16::try_from(ext.len()).expect("extensions are bounded by the caller"));
             bytes.put_slice(&ext);
         }
-        bytes.put_slice(&self.payload);
     }
 }
 

@@ -32,6 +32,7 @@
 //! Dropping a call's future cancels the call, which may already have been executed. The server does
 //! not drop the handler, but [`CallCx::cancelled`] completes.
 
+mod batch;
 mod body;
 mod cancellation;
 mod client;

@@ -23,22 +23,18 @@ impl Session {
         Some(bytes)
     }
 
-    /// Appends the next frame to `bytes`. Returns false if there is none.
-    pub fn poll_output_into(&mut self, bytes: &mut Vec<u8>) -> bool {
+    /// Appends the start of the next frame to `bytes`, and returns the rest of it.
+    pub(in crate::msg) fn poll_head_into(&mut self, bytes: &mut Vec<u8>) -> Option<Bytes> {
         let before = bytes.len();
-        let kind = match self.next_output() {
-            Some(Output::Encoded(kind, encoded)) => {
-                bytes.extend_from_slice(&encoded);
-                kind
+        let (kind, rest) = match self.next_output()? {
+            Output::Encoded(kind, encoded) => (kind, encoded),
+            Output::Frame(frame) => {
+                frame.put_head_into(bytes);
+                (frame.kind, frame.payload)
             }
-            Some(Output::Frame(frame)) => {
-                frame.put_into(bytes);
-                frame.kind
-            }
-            None => return false,
         };
-        self.keep_alive.on_output(kind, bytes.len() - before);
-        true
+        (self.keep_alive).on_output(kind, bytes.len() - before + rest.len());
+        Some(rest)
     }
 
     fn next_output(&mut self) -> Option<Output> {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::mem::replace;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -50,14 +51,22 @@ pub(super) struct Connection {
 /// The state behind the connection's mutex.
 pub(super) struct State {
     pub(super) core: Calls,
-    /// The waker of the driver task, while it is waiting.
-    driver: Option<Waker>,
+    driver: DriverState,
     waiters: Waiters,
     /// A second handle to the underlying stream, used to query and abort it. It is `None` if the
     /// transport is not an aqueduct `Stream`, and after the driver task has ended.
     transport: Option<Stream>,
     /// What the stream knew about the peer when the driver task ended, and the time of that.
     last_evidence: Option<(Evidence, Time)>,
+}
+
+/// How the driver task learns of output. Waking it while it runs would wake a further thread.
+enum DriverState {
+    /// It has looked for output since the last change, or is about to.
+    Running,
+    /// It must look for output again before it waits.
+    Notified,
+    Waiting(Waker),
 }
 
 /// A lock guard for the connection's state. Wakers that are replaced while the lock is held are
@@ -132,7 +141,7 @@ impl Connection {
         let offset = transport.as_ref().map_or(0, |it| it.info().bytes_written);
         let state = State {
             core: Calls::new(begin(clock.now()).with_offset(offset)),
-            driver: None,
+            driver: DriverState::Notified,
             waiters: Waiters::default(),
             transport,
             last_evidence: None,
@@ -202,7 +211,9 @@ impl Connection {
         let idle = waiters.idle.take_if(|_| !core.session.is_serving());
         actions.extend(idle.map(Action::Raise));
         if core.session.has_output() || core.session.is_closed() {
-            due.extend(state.driver.take());
+            if let DriverState::Waiting(waker) = replace(&mut state.driver, DriverState::Notified) {
+                due.push(waker);
+            }
         }
         drop(state);
         due.into_iter().for_each(Waker::wake);
@@ -240,12 +251,21 @@ impl Connection {
         }
     }
 
-    /// Registers the driver task's waker, which is woken when the session has data to send.
-    pub(super) fn register_driver(&self, cx: &Context<'_>) {
-        let mut state = self.lock();
-        let replaced = state.driver.replace(cx.waker().clone());
-        drop(state);
+    /// Records that the driver task is about to look for output.
+    pub(super) fn on_driver_running(&self) {
+        let replaced = replace(&mut self.lock().driver, DriverState::Running);
         drop(replaced);
+    }
+
+    /// Registers the driver task's waker, which is woken when the session has data to send. Returns
+    /// false instead if there may be new data since [`Connection::on_driver_running`].
+    pub(super) fn register_driver(&self, cx: &Context<'_>) -> bool {
+        let mut state = self.lock();
+        let may_wait = matches!(state.driver, DriverState::Running);
+        if may_wait {
+            state.driver = DriverState::Waiting(cx.waker().clone());
+        }
+        may_wait
     }
 
     /// Closes the session after the driver task has ended.

@@ -11,15 +11,13 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::batch::Batch;
 use super::connection::Connection;
 use super::spawn::SpawnDriver;
 
 /// The size of a read from the stream. Larger reads would save CPU time on large bodies, but a flood
 /// of small frames would hold the runtime's thread for longer.
 const READ_BYTES: usize = 64 << 10;
-/// The target size of a write, which is two full GSO batches. An urgent frame waits behind at most
-/// one such write and the data in the stream's send buffer.
-const WRITE_BYTES: usize = 128 << 10;
 
 /// How long a closed session may take to send its last frames, unless the write timeout is shorter.
 const LINGER: Duration = Duration::from_secs(5);
@@ -45,9 +43,7 @@ pub(super) fn start(
 pub(super) struct Driver<S> {
     connection: Arc<Connection>,
     io: S,
-    /// The encoded frames being written. The stream has accepted the first `written` bytes.
-    batch: Vec<u8>,
-    written: usize,
+    batch: Batch,
     /// Something was written since the last flush.
     is_unflushed: bool,
     /// The read buffer, which may start with an incomplete frame.
@@ -101,8 +97,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         Driver {
             connection,
             io,
-            batch: Vec::with_capacity(WRITE_BYTES),
-            written: 0,
+            batch: Batch::default(),
             is_unflushed: false,
             input: BytesMut::new(),
             timer: Timer {
@@ -143,18 +138,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
 
     /// Writes pending output. Returns whether there was any progress.
     fn write(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.written == self.batch.len() && !self.next_batch() {
+        if self.batch.is_empty() && !self.next_batch() {
             return self.flush(cx);
         }
         if self.is_unwritable {
-            self.written = self.batch.len();
+            self.batch.clear();
             return true;
         }
-        let rest = &self.batch[self.written..];
-        match Pin::new(&mut self.io).poll_write(cx, rest) {
+        match self.batch.poll_write(Pin::new(&mut self.io), cx) {
             Poll::Ready(Ok(0)) => self.on_unwritable("the stream no longer accepts writes"),
-            Poll::Ready(Ok(len)) => {
-                self.written += len;
+            Poll::Ready(Ok(_)) => {
                 self.is_unflushed = true;
                 self.stalled = None;
             }
@@ -197,11 +190,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
 
     /// Fills the batch with frames. Returns false if there are none.
     fn next_batch(&mut self) -> bool {
-        self.batch.clear();
-        self.written = 0;
         let mut state = self.connection.lock();
-        let session = &mut state.core.session;
-        while self.batch.len() < WRITE_BYTES && session.poll_output_into(&mut self.batch) {}
+        (self.batch).fill(&mut state.core.session, self.io.is_write_vectored());
         if self.batch.is_empty() {
             return false;
         }
@@ -248,7 +238,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     /// Handles a write error. Reading continues until the stream ends, so that responses already
     /// sent are not lost.
     fn on_unwritable(&mut self, why: &str) {
-        self.written = self.batch.len();
+        self.batch.clear();
         self.is_unwritable = true;
         (self.connection).with(|core, _| core.session.handle_unwritable(why));
     }
@@ -279,7 +269,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         if !is_closed {
             return false;
         }
-        let all_written = self.written == self.batch.len() && !self.next_batch();
+        let all_written = self.batch.is_empty() && !self.next_batch();
         all_written && Pin::new(&mut self.io).poll_shutdown(cx).is_ready()
     }
 }
@@ -295,13 +285,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Driver<S> {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        driver.connection.register_driver(cx);
         for _ in 0..ROUNDS_MAX {
+            driver.connection.on_driver_running();
             let made_progress = driver.round(cx);
             if driver.is_over(cx) {
                 return Poll::Ready(());
             }
-            if !made_progress {
+            if !made_progress && driver.connection.register_driver(cx) {
                 return Poll::Pending;
             }
         }
