@@ -6,6 +6,7 @@ use aqueduct_raft::internal::{CURRENT, DirectoryError, LOG, SAVED, STATE, make_p
 use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
 
 use super::config::{NodeConfig, NodeError};
+use super::disk::StoreError;
 use super::machine::{KvStore, KvTypes};
 
 const FILES: [&str; 6] = [LOG, "log.redb.receipt", STATE, "state.redb", CURRENT, SAVED];
@@ -14,7 +15,12 @@ pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), N
     let me = PeerIdentity::of(config.cluster, &config.id)?;
     let state = config.folder.join(STATE);
     let open_store = || KvStore::open(&state, &me, config.limits);
-    let has_state = || Ok(state.exists() && open_store()?.applied_index() > 0);
+    let has_state = || match state.exists().then(open_store).transpose() {
+        Ok(store) => Ok(store.is_some_and(|it| it.applied_index() > 0)),
+        // Its message would advise deleting it, but only the log could rebuild it.
+        Err(StoreError::Damaged { .. }) => Ok(true),
+        Err(error) => Err(error),
+    };
     let log = open_log(&config.folder, &me, has_state).map_err(|error| match error {
         DirectoryError::Unfinished => NodeError::Unfinished,
         DirectoryError::MissingLog => NodeError::Mismatched,
