@@ -247,18 +247,30 @@ fn blocked_acceptor_does_not_starve_a_reader() {
 #[test]
 fn acceptor_is_served_during_and_after_a_download() {
     const LEN: usize = 400_000;
-    let narrow = with(BusyPoll::Off)
-        .with_send_buffer(24_000)
-        .with_receive_window(24_000);
-    for keeps_stream in [false, true] {
+    let narrow = with(BusyPoll::Off).with_send_buffer(32_000);
+    let narrow = narrow
+        .with_send_buffer_max(32_000)
+        .with_receive_window(12_000);
+    for is_dropped in [true, false] {
         let narrow = narrow.clone();
-        explore_without_loss(move || {
+        explore_unbounded(move || {
             let (listener, address) = listener(&narrow);
+            let greet = move || {
+                let (began, config) = (elapsed(), with(BusyPoll::Off));
+                let mut client = Stream::connect_with(address, &config).expect("connect");
+                receive(&mut client, b"hello");
+                assert!(elapsed() - began < SOON, "the acceptor was not served");
+            };
             let server = spawn(move || {
                 let mut download = listener.accept().expect("accept").0;
                 let sending = spawn(move || {
                     download.write_all(&vec![7; LEN]).expect("open");
-                    keeps_stream.then_some(download)
+                    if is_dropped {
+                        drop(download);
+                        without_timers(greet);
+                    } else {
+                        greet();
+                    }
                 });
                 for _ in 0..2 {
                     let mut stream = listener.accept().expect("accept").0;
@@ -266,21 +278,10 @@ fn acceptor_is_served_during_and_after_a_download() {
                 }
                 sending.join();
             });
-            let greet = || {
-                let mut client = Stream::connect_with(address, &narrow).expect("connect");
-                receive(&mut client, b"hello");
-            };
-            let mut download = Stream::connect_with(address, &narrow).expect("connect");
-            receive(&mut download, &vec![7; LEN * 3 / 4]);
+            let mut download = endpoint(&narrow).connect(address).expect("connect");
+            receive(&mut download, &vec![7; LEN / 4]);
             greet();
-            if keeps_stream {
-                receive(&mut download, &vec![7; LEN / 4]);
-                greet();
-            } else {
-                receive(&mut download, &vec![7; LEN / 4]);
-                download.read_exact(&mut [0]).expect_err("the end");
-                without_timers(greet);
-            }
+            receive(&mut download, &vec![7; LEN * 3 / 4]);
             server.join();
         });
     }

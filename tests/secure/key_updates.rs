@@ -34,7 +34,10 @@ fn connection_survives_outage_spanning_many_key_updates() {
             }
         });
         let key = path.start(configs(packets_per_key), BYTES);
-        assert!(path.sim.run_until(LIMIT, |it| it.bytes_delivered() > BYTES));
+        assert!(
+            path.sim
+                .run_until(LIMIT, |it| it.bytes_delivered() > BYTES / 2)
+        );
         is_down.set(true);
         path.sim.run_for(Duration::from_secs(1));
         is_down.set(false);

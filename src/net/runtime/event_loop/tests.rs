@@ -274,6 +274,8 @@ fn datagram_flood_slows_timeouts_but_does_not_block_them() {
     let mut rig = Rig::new();
     let conns = [rig.conn.clone(), rig.add_connection()];
     rig.client.iterate();
+    // On a busy host, a timeout of the handshake may still be postponed.
+    rig.client.settle(clock::now());
     for conn in &conns {
         conn.with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
     }
@@ -288,12 +290,8 @@ fn datagram_flood_slows_timeouts_but_does_not_block_them() {
         }
         rig.client.event_loop().serve(due, WaitTarget::Nothing);
         assert!(rig.client.udp.received() - before <= iteration * DATAGRAMS_PER_ITERATION);
-        fired.push(
-            conns
-                .iter()
-                .filter(|it| it.lock().connection().pto_count() > 0)
-                .count(),
-        );
+        let has_fired = |it: &&ConnectionRef| it.lock().deadline > Some(due);
+        fired.push(conns.iter().filter(has_fired).count());
     }
     assert_eq!(fired[iterations - 1..], [0, 1, 2]);
 }
