@@ -42,6 +42,7 @@ use crate::types::{NetTypes, RaftOf};
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// A type configuration with openraft's default IDs, addresses and runtime.
+// A struct with this bound must be `doc(hidden)`, because rustdoc 1.95 panics on its auto traits.
 pub trait BasicTypes:
     NetTypes<
         NodeId = u64,
@@ -59,6 +60,7 @@ pub trait BasicTypes:
 
 /// This process's member of a cluster. Each clone keeps the log open.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct LocalNode<C: BasicTypes> {
     /// The node ID.
     pub id: u64,

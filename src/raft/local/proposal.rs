@@ -12,6 +12,7 @@ use crate::monitor::Monitor;
 use crate::types::RaftOf;
 
 /// An entry that Raft has taken. It may be committed even if this is dropped.
+#[doc(hidden)]
 pub struct Proposal<C: BasicTypes> {
     term: Term<C>,
     response: OneshotReceiverOf<C, ClientWriteResult<C>>,

@@ -12,6 +12,7 @@ use crate::monitor::Monitor;
 
 /// The term in which a proposal is made. It does not keep Raft running.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Term<C: BasicTypes> {
     leader: LeaderId,
     monitor: Monitor<C>,
