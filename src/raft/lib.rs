@@ -7,7 +7,7 @@
 //!
 //! Use the parts of [`RaftNode`] yourself for a state that does not fit in memory, or for several
 //! Raft groups. You then supply the type configuration and openraft's state machine. [`RaftNet`]
-//! has a complete example, and the rules for snapshots.
+//! has an example, and the rules for snapshots.
 //!
 //! * [`RedbLog`] stores the log and vote, with checksums.
 //! * [`RaftNet`] calls other nodes, and [`RaftService`] and [`RaftServer`] respond.

@@ -103,7 +103,7 @@ impl Cluster {
         self.set_voters(voters).await?;
         if !removed.is_empty() {
             self.out
-                .warn(&format!("you can stop the removed nodes {removed:?}"));
+                .warn(&format!("now stop the removed nodes {removed:?}"));
         }
         Ok(())
     }
