@@ -395,7 +395,8 @@ pub(crate) enum Recovery {
     ///
     /// A symbolic link is followed. If the node fails during the transfer, another of --nodes
     /// starts again. Standard output gets the backup only once it is complete and verified, so the
-    /// temporary directory (TMPDIR) needs room for it.
+    /// temporary directory (TMPDIR) needs room for it. Outside Linux, and on file systems such as
+    /// NFS, a killed backup leaves a file whose name ends in .part.
     Backup {
         /// The file, or - for standard output
         file: PathBuf,
