@@ -89,12 +89,13 @@ impl Run<'_> {
     }
 
     /// Runs the script of this name in `benches`, which prints its records.
-    pub(crate) fn script(&self, name: &str, arguments: &[&str]) -> Outcome<()> {
+    pub(crate) fn script(&self, name: &str, rounds: u64, arguments: &[&str]) -> Outcome<()> {
         let mut command = Command::new(format!("benches/{name}.sh"));
         command.arg(self.programs.path("aqueduct")?);
         command.arg(self.programs.path("linkem")?);
-        command.arg(ROUNDS.to_string()).args(arguments);
-        self.once(name, |file| Ok(fs::write(file, output(&mut command)?)?))
+        command.arg(rounds.to_string()).args(arguments);
+        let records = [&[name], arguments].concat().join("-");
+        self.once(&records, |file| Ok(fs::write(file, output(&mut command)?)?))
     }
 
     /// Runs a plan of `benches/compare/path`, which resumes by itself.

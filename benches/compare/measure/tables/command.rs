@@ -24,8 +24,8 @@ pub(super) const COMMAND: Table = Table {
         "sshd",
     ],
     measure: |run| {
-        run.script("cli", &[])?;
-        run.script("ssh", &[])
+        run.script("cli", ROUNDS, &[])?;
+        run.script("ssh", ROUNDS, &[])
     },
     render: command,
 };
@@ -66,7 +66,7 @@ pub(super) const POSTGRES: Table = Table {
         "pg_createcluster",
         "ssh-keygen",
     ],
-    measure: |run| run.script("postgres", &[]),
+    measure: |run| run.script("postgres", ROUNDS, &[]),
     render: postgres,
 };
 
@@ -95,7 +95,7 @@ pub(super) const SSH: Table = Table {
     name: "ssh",
     help: "Logins and keystrokes, compared with ssh and mosh",
     programs: &["aqueduct", "linkem", "ip", "mosh", "python3", "sshd"],
-    measure: |run| run.script("ssh", &["echo"]),
+    measure: |run| run.script("ssh", ROUNDS, &["echo"]),
     render: ssh,
 };
 
@@ -132,7 +132,7 @@ pub(super) const SHARED: Table = Table {
         "python3",
         "ssh-keygen",
     ],
-    measure: |run| run.script("shared", &[]),
+    measure: |run| (SCENES.iter()).try_for_each(|it| run.script("shared", rounds(it.0), &[it.0])),
     render: shared,
 };
 
@@ -147,10 +147,18 @@ const SCENES: &[(&str, &str, Better)] = &[
     ("short_path", "Echo beside a download, 10 Mbit/s and 0.6 ms; p95 in ms", Lower),
 ];
 
+fn rounds(scene: &str) -> u64 {
+    match scene {
+        // The share depends on which packets the queue drops while the flow starts.
+        "beside_cubic" => 10,
+        _ => ROUNDS,
+    }
+}
+
 fn shared(results: &Results) -> Outcome<Vec<Part>> {
     let mut rows = Vec::new();
     for &(scene, label, better) in SCENES {
-        let figure = |transport| results.figure(scene, transport, "figure");
+        let figure = |transport| results.figure_of(rounds(scene), scene, transport, "figure");
         let figures = [figure("tunnel")?, figure("cubic")?, figure("bbr")?];
         rows.push(row(label, better.rank(&figures, Figure::to_string)));
     }
