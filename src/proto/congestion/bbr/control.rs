@@ -13,10 +13,6 @@ use std::time::Duration;
 const PACING_MARGIN: u64 = 99;
 /// The RTT that is assumed before the first sample.
 const NOMINAL_RTT: Duration = Duration::from_millis(1);
-/// The pacer allows at least this many datagrams per RTT, or per interval if that is longer. They are
-/// TCP's minimum window, and Linux's shortest retransmission timeout.
-const LEAST_DATAGRAMS: u64 = 2;
-const LEAST_INTERVAL: Duration = Duration::from_millis(200);
 /// A send quantum is the bytes sent in this time at the pacing rate.
 const QUANTUM_TIME: Duration = Duration::from_millis(1);
 /// Behind a short queue, that time is this fraction of the minimum RTT, but at least the minimum
@@ -115,12 +111,6 @@ impl Bbr {
             rate_of(self.initial_cwnd, srtt),
             State::Startup.pacing_gain(),
         )
-    }
-
-    /// Returns the least pacing rate of `Congestion::Auto`. Under heavy loss, each round trip
-    /// delivers less than was sent, so the rate would keep falling.
-    pub(super) fn least_pacing_rate(&self, srtt: Duration) -> u64 {
-        rate_of(LEAST_DATAGRAMS * self.mtu, srtt.max(LEAST_INTERVAL))
     }
 
     /// Sets the pacing rate to `gain` percent of the bandwidth (`SetPacingRateWithGain`). The rate
@@ -243,12 +233,15 @@ impl Bbr {
     ///
     /// Unlike in the draft, headroom never takes the result below the BDP plus the ACK aggregation,
     /// so it only shortens the queue. Otherwise a lossy path would never be filled. The exception
-    /// is a queue that other flows keep filling.
+    /// is a queue that other flows keep filling. The flow then leaves at least the usual headroom, and
+    /// more down to that same floor, because jitter can look like such a queue.
+    ///
+    /// Test: `jitter_on_a_near_link_is_not_taken_for_a_competitor`.
     pub(super) fn inflight_with_headroom(&self) -> u64 {
         let headroom = self.long_term.with_headroom(self.mtu, self.min_pipe_cwnd());
         if self.shares_full_queue() {
             let share = percent(self.long_term.inflight_longterm, SHARED_INFLIGHT);
-            let least = self.bdp().max(self.min_pipe_cwnd());
+            let least = self.inflight_without_queue().max(self.min_pipe_cwnd());
             return headroom.min(share.max(least));
         }
         headroom.max(
@@ -258,7 +251,7 @@ impl Bbr {
     }
 
     /// Returns whether a short queue has overflowed before and is filling again, as it does beside
-    /// a loss-based flow. The link is then busy without an allowance for ACK aggregation.
+    /// a loss-based flow.
     fn shares_full_queue(&self) -> bool {
         let (Some(path), Some(min_rtt)) = (self.path(), self.min_rtt.min_rtt()) else {
             return false;

@@ -51,7 +51,7 @@ impl LossCeiling {
         let least = if round.has_queue { QUEUE_CEILING } else { 0.0 };
         let ceiling = (CEILING + round.random_loss).max(least).min(CEILING_MAX);
         let delivered = (self.recent.all - self.recent.lost) / self.seconds;
-        let limit = whole(delivered / (1.0 - ceiling));
+        let limit = whole(delivered / (1.0 - ceiling)).max(mtu);
         if round.tally.lost > 0.0 {
             self.rate_at_loss = delivered;
         }
