@@ -180,6 +180,8 @@ pub struct Connection {
     phase: Phase,
     /// The number of ack-eliciting packets still to send after a probe timeout.
     probes_due: u8,
+    /// Whether one of those has been sent, and another is due.
+    has_probed: bool,
     ending: Ending,
     #[serde(skip)]
     pending: Pending,
@@ -287,6 +289,7 @@ impl Connection {
             ids: Ids::new(&local, remote),
             phase: Phase::Opening,
             probes_due: 0,
+            has_probed: false,
             ending: Ending::default(),
             pending: Pending::default(),
             latest: now,

@@ -330,18 +330,18 @@ impl Connection {
     }
 
     /// Builds a packet after a probe timeout (RFC 9002 s6.2.4). In order of preference, it carries
-    /// new data, the oldest data in flight, the FIN, or nothing (a PROBE).
+    /// the oldest data in flight, new data, the FIN, or nothing (a PROBE).
     ///
-    /// The last probe of a timeout prefers the oldest data. If that data was lost, the reader then
-    /// gets it one RTT sooner. Over TCP, the kernel retransmits, so the packet is always a PROBE.
-    /// It is a single PROBE too if the data is probably still in a queue, or the silence is long.
+    /// The reader waits for the oldest data, and a policer may pass only the first probe. A second
+    /// one of full size prefers new data. Over TCP, the kernel retransmits, so the packet is always a
+    /// PROBE. It is a single PROBE too if the data is probably still in a queue, or the silence is long.
+    ///
+    /// Test: `narrow_policer_does_not_stall_the_stream`.
     #[inline(never)]
     fn build_timeout_probe(&mut self, now: Time, batch: &mut Batch) -> bool {
         let timeouts = self.recovery.pto_count();
-        let floor = self.mtu.floor_probe_size(timeouts);
-        let size = floor
-            .filter(|_| self.probes_due == 1)
-            .unwrap_or(self.mtu.timeout_probe_size(timeouts));
+        let floor = (self.mtu.floor_probe_size(timeouts)).filter(|_| self.probes_due == 1);
+        let size = floor.unwrap_or(self.mtu.timeout_probe_size(timeouts));
         let size = usize::from(size.min(self.datagram_size()));
         let in_flight = self.buffers.sender.has_unacked();
         let unsent = self.buffers.sender.has_unsent_in_window();
@@ -356,7 +356,7 @@ impl Connection {
         } else if self.recovery.is_path_full() {
             self.probes_due = 1;
             self.build_liveness(now, size, batch)
-        } else if unsent && !(in_flight && self.probes_due == 1) {
+        } else if unsent && (!in_flight || self.has_probed && floor.is_none()) {
             self.build_data(now, Plan::New, size, batch)
         } else if in_flight {
             self.build_data(now, Plan::TimeoutProbe, size, batch)
@@ -371,6 +371,7 @@ impl Connection {
             let is_small = batch.last().is_some_and(|it| it.len() <= DATAGRAM_FLOOR);
             let is_enough = is_small && !unsent && self.is_confirmed() && !self.may_need_repair();
             self.probes_due = if is_enough { 0 } else { self.probes_due - 1 };
+            self.has_probed = self.probes_due > 0;
         }
         built
     }

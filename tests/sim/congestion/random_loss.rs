@@ -115,16 +115,57 @@ fn link_that_starts_to_lose_40_percent_stays_full() {
     );
 }
 
-/// So much loss counts as a policer's.
+/// So much loss counts as a policer's, so the rate falls to a packet per second.
 #[test]
 fn link_fills_again_soon_after_60_percent_loss() {
     for seed in seeds(1, tier(4, 16)) {
         let (goodput, rounds) = goodput_and_recovery(seed, 0.6);
         assert!(
-            goodput > 0.02 && rounds < 60,
+            goodput > 0.008 && rounds < 150,
             "seed {seed}: {goodput}, {rounds}"
         );
     }
+}
+
+/// Returns the goodput of these flows as a share of a policer's rate, and the share of their packets
+/// that is lost.
+fn through_narrow_policer(seed: u64, kilobits: u64, flows: usize) -> (f64, f64) {
+    let mut testbed = Testbed::new(seed, queue(20, 250_000).policer(kilobits * 1_000, 30_000));
+    let flows = Vec::from_iter((0..flows).map(|_| {
+        let flow = testbed.start(FlowPlan::new(Congestion::Auto, ms(50)));
+        testbed.run_for(ms(100));
+        flow
+    }));
+    testbed.run_for(secs(10));
+    let mark = testbed.mark();
+    testbed.run_for(secs(60));
+    let goodput: f64 = flows.iter().map(|it| testbed.goodput(*it, &mark)).sum();
+    let counts = flows.iter().map(|it| testbed.info(*it));
+    let (lost, sent) = counts.fold((0, 0), |sum, it| {
+        (sum.0 + it.packets_lost, sum.1 + it.packets_sent)
+    });
+    (goodput / (kilobits as f64 * 1e3), lost as f64 / sent as f64)
+}
+
+#[test]
+fn narrow_policer_does_not_stall_the_stream() {
+    for seed in seeds(1, tier(16, 64)) {
+        let (share, _) = through_narrow_policer(seed, 64, 1);
+        assert!(share > 0.5, "seed {seed}: {share}");
+    }
+}
+
+#[test]
+fn flows_through_a_narrow_policer_back_off() {
+    let runs = Vec::from_iter((1..=12).map(|seed| through_narrow_policer(seed, 128, 6)));
+    let lost = runs.iter().map(|it| it.1).sum::<f64>() / runs.len() as f64;
+    assert!(lost < 0.75, "from seed 1: {runs:.2?}");
+}
+
+#[test]
+fn jitter_on_a_near_link_is_not_taken_for_a_competitor() {
+    let got = goodput(queue(8, 15_000), 6, Loss::random(0.0), 10, 20);
+    assert!(got >= 7.0, "{got}");
 }
 
 #[test]
