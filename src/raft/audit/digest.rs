@@ -15,7 +15,8 @@ use std::sync::LazyLock;
 use serde::{Deserialize, Serialize, ser};
 
 /// About the most values that a digest visits, which bounds how long it holds up other requests. The
-/// elements of a collection share its budget. One with too many counts only by its length.
+/// elements of a collection share its budget equally, because their order may differ. One with too many
+/// counts only by its length. A field gets what the fields before it have left.
 const VALUES_MAX: usize = 1 << 23;
 /// This many bytes of text count as one value.
 const TEXT_BYTES_PER_VALUE: usize = 8;
@@ -73,6 +74,7 @@ impl Digest {
         let texts_left_out = &Cell::new(0);
         let hasher = Hasher {
             budget,
+            spent: &Cell::new(0),
             response,
             is_in_response: false,
             texts_left_out,
@@ -118,6 +120,9 @@ fn bytes(bytes: &[u8], budget: usize) -> u64 {
 #[derive(Clone, Copy)]
 struct Hasher<'a> {
     budget: usize,
+    /// Counts the visited elements, and the fields after the first of each record. So neither a
+    /// newtype nor the length of a text changes what is visited.
+    spent: &'a Cell<usize>,
     /// The name of the response's type.
     response: &'a str,
     is_in_response: bool,
@@ -130,6 +135,10 @@ impl<'a> Hasher<'a> {
         value.serialize(self)
     }
 
+    fn spend(self, values: usize) {
+        self.spent.set(self.spent.get() + values);
+    }
+
     fn record(self, variant: Option<u32>) -> Result<Record<'a>, Error> {
         Ok(Record {
             hasher: self,
@@ -140,6 +149,9 @@ impl<'a> Hasher<'a> {
 
     fn collection(self, len: Option<usize>) -> Result<Collection<'a>, Error> {
         let len = len.ok_or(Error)?;
+        if len <= self.budget {
+            self.spend(len);
+        }
         let hasher = Hasher {
             budget: self.budget / len.max(1),
             ..self
@@ -207,7 +219,7 @@ impl<'a> ser::Serializer for Hasher<'a> {
         // The bits of a NaN depend on the CPU.
         serialize_f64(_, value: f64) = Ok(Hash::of(if value.is_nan() { 1 } else { value.to_bits() }));
         serialize_char(it, value: char) = it.serialize_str(value.encode_utf8(&mut [0; 4]));
-        serialize_bytes(it, value: &[u8]) = Ok(Hash::of(bytes(value, it.budget)));
+        serialize_bytes(it, value: &[u8]) = it.collection(Some(value.len())).map(|_| Hash::of(bytes(value, it.budget)));
         serialize_none(_) = Ok(Hash::default());
         serialize_some<T>(it, value: &T) = Ok(Hash::of(true).then(it.part(value)?));
         serialize_unit(_) = Ok(Hash::default());
@@ -278,9 +290,7 @@ macro_rules! records {
             type Error = Error;
 
             fn $add<T: Serialize + ?Sized>(&mut self, $(_: $name,)? value: &T) -> Result<(), Error> {
-                let field = self.hasher.part(value)?;
-                self.hash = Some(self.hash.map_or(field, |hash| hash.then(field)));
-                Ok(())
+                self.add(value)
             }
 
             fn end(self) -> Result<Hash, Error> {
@@ -297,6 +307,21 @@ records! {
     SerializeTupleVariant serialize_field;
     SerializeStruct serialize_field &str;
     SerializeStructVariant serialize_field &str;
+}
+
+impl Record<'_> {
+    fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        if self.hasher.budget == 0 {
+            return Ok(());
+        }
+        let before = self.hasher.spent.get();
+        let field = self.hasher.part(value)?;
+        let cost = self.hasher.spent.get() - before;
+        self.hasher.budget = self.hasher.budget.saturating_sub(cost + 1);
+        self.hasher.spend(usize::from(self.hash.is_some()));
+        self.hash = Some(self.hash.map_or(field, |hash| hash.then(field)));
+        Ok(())
+    }
 }
 
 impl Collection<'_> {

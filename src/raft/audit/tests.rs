@@ -52,8 +52,8 @@ fn equal_values_of_compatible_types_have_one_digest() {
     );
     for len in [0, 3, 1 << 10, 2 << 10] {
         assert_eq!(
-            digest(&vec![9_u8; len]),
-            digest(&Bytes::from(vec![9; len])),
+            digest(&(vec![9_u8; len], 1, Wrapped(2))),
+            digest(&(Bytes::from(vec![9; len]), 1, 2)),
             "{len}"
         );
     }
@@ -112,6 +112,18 @@ fn a_digest_visits_no_more_values_than_its_budget() {
         [1_024, 0, 0]
     );
     assert!(digest(&vec![0; 2_000]).contradicts(digest(&vec![0; 2_001])));
+
+    let count = Cell::new(0);
+    let array = || [(); 32].map(|()| Counted(&count));
+    let arrays = |len| Vec::from_iter((0..len).map(|_| array()));
+    digest(&arrays(32));
+    assert_eq!(count.take(), 1_024);
+    digest(&arrays(256));
+    assert_eq!(count.take(), 1_024);
+    digest(&Vec::from_iter((0..16).map(|_| [(); 32].map(|()| array()))));
+    assert_eq!(count.take(), 1_024);
+    digest(&[(); 8].map(|()| arrays(32)));
+    assert_eq!(count.take(), 1_024);
 }
 
 /// These are the bytes of format 1. They also pin the hash.
