@@ -1,5 +1,6 @@
 //! The state that a node's handle, RPC service and background tasks share.
 
+use aqueduct_raft::Leader;
 use aqueduct_raft::internal::{Leadership, LocalNode, Replicated};
 use openraft::ServerState;
 
@@ -25,7 +26,7 @@ impl NodeShared {
         let nodes = membership.nodes();
         let (state, leader) = match self.local.has_stopped() {
             true => (ServerState::Shutdown, None),
-            false => (server.state, server.current_leader),
+            false => (server.state, Leader::id_in(&server)),
         };
         NodeStatus {
             id: self.local.id,

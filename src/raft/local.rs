@@ -137,8 +137,7 @@ impl<C: BasicTypes> LocalNode<C> {
         if metrics.state == ServerState::Leader {
             return Leadership::Here;
         }
-        let leader = Leader::of(&metrics).filter(|leader| leader.id != self.id);
-        leader.map_or(Leadership::Unknown, Leadership::At)
+        Leader::of(&metrics).map_or(Leadership::Unknown, Leadership::At)
     }
 
     /// Returns the leader, which may be this node, unless this node has lost contact with it.

@@ -1,5 +1,6 @@
 //! [`Unserved`]: why a request has no result, and whether it may still take effect.
 
+use openraft::ServerState;
 use openraft::errors::{
     ChangeMembershipError, ClientWriteError, ForwardToLeader, LinearizableReadError, RaftError,
 };
@@ -19,12 +20,17 @@ pub struct Leader {
 
 impl Leader {
     pub(crate) fn of(metrics: &RaftServerMetrics<impl BasicTypes>) -> Option<Self> {
-        let (id, members) = (
-            metrics.current_leader?,
-            metrics.membership_config.membership(),
-        );
+        let id = Leader::id_in(metrics)?;
+        let members = metrics.membership_config.membership();
         let address = members.get_node(&id)?.addr.clone();
         Some(Leader { id, address })
+    }
+
+    /// A leader that has stepped down after its removal keeps its vote, and hears of no successor.
+    #[doc(hidden)]
+    pub fn id_in(metrics: &RaftServerMetrics<impl BasicTypes>) -> Option<u64> {
+        let leads = metrics.state == ServerState::Leader;
+        (metrics.current_leader).filter(|id| leads || *id != metrics.id)
     }
 
     fn named_by(forward: ForwardToLeader<impl BasicTypes>) -> Option<Self> {

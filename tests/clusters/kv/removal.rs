@@ -42,6 +42,22 @@ fn a_node_that_missed_its_removal_serves_no_read_until_it_is_added_again() {
 }
 
 #[test]
+fn a_removed_leader_that_keeps_running_does_not_claim_to_lead() {
+    run(async {
+        let cluster = Cluster::start().await;
+        let client = cluster.client().await;
+        cluster.settle(&client).await;
+        let leader = cluster.leader().await;
+        let others = Vec::from_iter((1..=3).filter(|id| *id != leader));
+        client.change_membership(others).await.unwrap();
+        let status = || cluster.nodes[&leader].status();
+        until(|| status().state != "Leader").await;
+        assert_ne!(status().leader, Some(leader));
+        cluster.client().await.put("later", "yes").await.unwrap();
+    });
+}
+
+#[test]
 fn a_leader_whose_address_is_changed_before_it_moves_hands_over() {
     run(async {
         let cluster = Cluster::start().await;
