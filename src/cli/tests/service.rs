@@ -1,8 +1,9 @@
 //! What the operator of a long-running tunnel or receiver relies on: restarts, and a visible outage.
 
 use std::fs;
-use std::io::Write;
-use std::net::TcpListener;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener};
+use std::time::Duration;
 
 use aqueduct::{Config, Listener};
 use aqueduct_testkit::relay::{Impairments, Relay};
@@ -10,8 +11,8 @@ use aqueduct_testkit::wait::eventually;
 
 use crate::metrics::get;
 use crate::namespace::enter;
-use crate::outage::{assert_quiet, connect, serve, slow_relay, start_endless};
-use crate::process::{CLIENT, Process, SERVER, Sandbox};
+use crate::outage::{assert_quiet, connect, pause, serve, slow_relay, start_endless};
+use crate::process::{CLIENT, Process, SERVER, Sandbox, content};
 use crate::tunnel::{open_through, pass, until_reset};
 
 const RUNS: &str = "state/aqueduct-tunnel";
@@ -52,6 +53,32 @@ fn new_client_ends_only_the_connections_of_dead_ones() {
 }
 
 #[test]
+fn new_client_spares_a_complete_upload_that_the_target_has_yet_to_read() {
+    let sandbox = Sandbox::new();
+    let (server, udp, target) = serve(&sandbox, "");
+    let (killed, entrance) = connect(&sandbox, udp, "");
+    let [[mut near, mut far], mut open] = [(); 2].map(|()| open_through(entrance, &target));
+    near.write_all(&content(200_000)).unwrap();
+    near.shutdown(Shutdown::Write).unwrap();
+    // This upload fills all buffers, and gives the other one a second to arrive.
+    let second = Duration::from_secs(1);
+    open[0].set_write_timeout(Some(second)).unwrap();
+    io::copy(&mut io::repeat(0), &mut open[0]).unwrap_err();
+    drop(killed);
+
+    let _new = connect(&sandbox, udp, "");
+    server.wait_for("reset the connections of its predecessor (1)");
+    pause(3 * second);
+    until_reset(&open[1]);
+    let mut received = Vec::new();
+    far.read_to_end(&mut received).unwrap();
+    assert!(received == content(200_000));
+    server.signal("TERM");
+    drop(far);
+    server.finish().expect_without(0, "another client");
+}
+
+#[test]
 fn older_server_gets_only_requests_of_its_version() {
     let (sandbox, config) = (Sandbox::new(), Config::new().with_datagram_max(2));
     let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
@@ -61,7 +88,7 @@ fn older_server_gets_only_requests_of_its_version() {
     let checked = || {
         let mut request = [0; 10];
         let mut streams = listener.incoming().flatten();
-        streams.find(|mut it| std::io::Read::read_exact(&mut it, &mut request).is_ok());
+        streams.find(|mut it| Read::read_exact(&mut it, &mut request).is_ok());
         assert_eq!(&request, b"aqtunl\0\x02\x01\x02");
     };
     let first = sandbox.serve(&command);

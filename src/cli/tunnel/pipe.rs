@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::loopback::Throttle;
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
-use crate::transport::{WRONG_SERVER, reason};
+use crate::transport::reason;
 
 /// The code with which a tunnel server resets a stream when it has too many connections.
 pub(super) const AT_LIMIT: u16 = 257;
@@ -94,9 +94,11 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
     if let Some(text) = remote.and(reason(&error)).and_then(crate::explain::outage) {
         return io::Error::new(ErrorKind::TimedOut, text);
     }
+    let failure = remote.and_then(Stream::failure);
     let code = match reason(&error) {
         Some(CloseReason::Reset(code)) => Some(code.get()),
-        Some(CloseReason::Aborted(_)) => return error,
+        // The texts below are for the peer's resets.
+        _ if matches!(failure, Some(CloseReason::Aborted(_))) => return error,
         _ => remote.and_then(|it| it.info().reset_code),
     };
     let why = match code {
@@ -108,11 +110,9 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
         Some(BAD_REQUEST) => "the tunnel server does not understand the request",
         Some(RUN_ENDED) => "another client has a copy of this one's state directory and host name",
         Some(KEY_REMOVED) => KEY_REMOVED_TEXT,
-        // This client has reset the stream, and `error` names the kind of server.
-        Some(WRONG_SERVER) => return error,
         // A stream reports its failure only once, and the other direction may have received it.
         _ => {
-            return match remote.and_then(Stream::failure) {
+            return match failure {
                 Some(why) if reason(&error).is_none() => {
                     explain(remote, io::Error::new(why.kind(), why))
                 }
