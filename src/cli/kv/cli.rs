@@ -221,6 +221,10 @@ pub(crate) enum Read {
         /// Print only the keys
         #[arg(long)]
         keys: bool,
+        /// Print each page as it arrives, although later pages may be from later revisions. This
+        /// needs less memory, and keeps up with any rate of writes
+        #[arg(long)]
+        by_page: bool,
         #[command(flatten)]
         freshness: Freshness,
         #[command(flatten)]

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use aqueduct_kv::{Consistency, KvClient, KvError};
+use aqueduct_kv::{Consistency, Found, KvClient, KvError};
 use serde_json::json;
 
 use super::cli::Read;
@@ -10,7 +10,7 @@ use crate::cluster::escape::{one_line, one_word};
 use crate::cluster::output::{Done, Output, record_json};
 
 const TOO_BUSY: &str = "the keys change faster than this host receives the changes, so they cannot \
-    be listed at one revision. Use a longer prefix, or run the command closer to the nodes";
+    be listed at one revision. Use a longer prefix or --by-page, or run the command closer to the nodes";
 
 pub(crate) async fn run(command: Read, out: Output) -> Done {
     match command {
@@ -23,17 +23,19 @@ pub(crate) async fn run(command: Read, out: Output) -> Done {
         Read::List {
             prefix,
             keys,
+            by_page,
             freshness,
             nodes,
         } => {
-            list(
-                &nodes.without_session()?,
-                prefix,
-                freshness.into(),
-                keys,
-                out,
-            )
-            .await
+            let (client, consistency) = (nodes.without_session()?, freshness.into());
+            let print = |found: &Found| print_records(found, keys, out);
+            match by_page {
+                true => list_pages(&client, prefix, consistency, print).await,
+                false => match client.list(prefix, consistency).await {
+                    Err(KvError::Compacted) => Err(TOO_BUSY.into()),
+                    found => print(&found?),
+                },
+            }
         }
         Read::Watch {
             prefix,
@@ -72,17 +74,26 @@ async fn get(
     Ok(())
 }
 
-async fn list(
+async fn list_pages(
     client: &KvClient,
     prefix: String,
-    consistency: Consistency,
-    keys: bool,
-    out: Output,
+    mut consistency: Consistency,
+    print: impl Fn(&Found) -> Done,
 ) -> Done {
-    let found = match client.list(prefix, consistency).await {
-        Err(KvError::Compacted) => return Err(TOO_BUSY.into()),
-        found => found?,
-    };
+    let mut after = None;
+    loop {
+        let page = client.range(prefix.clone(), after, consistency).await?;
+        print(&page)?;
+        if !page.has_more {
+            return Ok(());
+        }
+        after = page.records.last().map(|(key, _)| key.clone());
+        // Later pages must be at least as recent as this one, whichever node serves them.
+        consistency = Consistency::Sequential(page.applied_index);
+    }
+}
+
+fn print_records(found: &Found, keys: bool, out: Output) -> Done {
     for (key, record) in &found.records {
         let record = Some(record).filter(|_| !keys);
         let text = record.map_or_else(|| one_line(key), |it| assignment(key, &it.value));

@@ -25,6 +25,7 @@ fn keys_and_values_cannot_forge_output_lines() {
     }
     let mut expected = records.map(|it| it.2).to_vec();
     let list = store.kv(&["list", "a/"]).expect(0, "");
+    assert_eq!(store.kv(&["list", "a/", "--by-page"]).expect(0, ""), list);
     let keys = store.kv(&["list", "a/4", "--keys"]).expect(0, "");
     let json = store.kv(&["list", "a/4", "--json"]).expect(0, "");
     store.kv(&["delete", "a/4 = x"]).expect(0, "");
