@@ -77,8 +77,9 @@ pub enum NodeError {
     /// The writes have given another state than they did before, or than they gave the head. The
     /// directory is left as it is. See [changing `apply`](crate::StateMachine#changing-apply).
     #[error(
-        "the state after write {index} differs from that of {}, so `apply` or a type has changed, or \
-         `apply` is not deterministic. {}. A chain has no `Upgrade`, so give a new rule a new command. \
+        "the state after write {index} differs from that of {}, so `apply` or a type has changed, \
+         `apply` is not deterministic, or `query` changes the state. {}. A chain has no `Upgrade`, so give \
+         a new rule a new command. \
          If this replica still does not start, give it a new directory. If no replica is left, start \
          one with `accept_loss` set to the value that it then reports (here {loss})",
         if *.is_with_head { "the head" } else { "this replica's earlier run" },

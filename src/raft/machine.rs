@@ -114,7 +114,8 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned + Send + 
     /// loses. It must not panic, whatever a client has sent: every replica would, on every start.
     fn apply(&mut self, index: u64, command: Self::Command) -> Self::Response;
 
-    /// Reads the state.
+    /// Reads the state. It must not change a field that is serialized, so give a cache or a counter
+    /// in a `Cell` or a lock `#[serde(skip)]`.
     fn query(&self, query: &Self::Query) -> Self::Answer;
 
     /// Returns whether the command could change the answer to the query.

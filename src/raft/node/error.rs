@@ -97,8 +97,8 @@ pub enum NodeError {
     /// The log has given another state than it did before, or than it gave the leader. The node's data
     /// is left as it is. See [changing `apply`](crate::StateMachine#changing-apply).
     #[error(
-        "the state after entry {index} differs from that of {}, so `apply` or a type has changed, or \
-         `apply` is not deterministic. {}, and make changes with an `Upgrade`. If this node still does \
+        "the state after entry {index} differs from that of {}, so `apply` or a type has changed, \
+         `apply` is not deterministic, or `query` changes the state. {}, and make changes with an `Upgrade`. If this node still does \
          not start, replace it as a member. If no majority is left for that, or to give up the other \
          state, stop all members, and call `RaftNode::recover` on the one whose state is right",
         if *.is_with_leader { "the leader" } else { "this node's earlier run" },

@@ -83,7 +83,8 @@ impl Fingerprint {
         };
         Err(CodecError::Encode(format!(
             "JSON cannot read this `{}` back: {why}. JSON writes `null` for `Some(None)` and for a \
-             number that is not finite. If the receiver has another type, use `encode_unchecked`",
+             number that is not finite, and a `Deserialize` may change a value. If that is intended, or \
+             the receiver has another type, use `encode_unchecked`",
             std::any::type_name::<T>()
         )))
     }
