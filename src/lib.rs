@@ -103,10 +103,10 @@
 //! | `sim-tokio` | `aqueduct::sim::tokio`, which runs a tokio program in it. It is for `[dev-dependencies]`, because it enables tokio's `test-util` |
 //! | `trace` | qlog traces, enabled by `Config::with_trace_dir` |
 //! | `rpc` | `aqueduct::{msg, detect, clock, discovery}`: RPC, failure detection, logical clocks; and `tokio` |
-//! | `raft` | `aqueduct::raft`, your state machine on Raft, and its parts for openraft (Rust 1.90) |
+//! | `raft` | `aqueduct::raft`, your state machine on Raft, and its parts for openraft |
 //! | `single-term-leader` | One leader per term in `raft` and `kv`, as the command has it. It changes the stored data |
-//! | `kv` | `aqueduct::kv`, a replicated key-value store (Rust 1.90) |
-//! | `chain` | `aqueduct::chain`, chain replication with `kv` as its control plane (Rust 1.90) |
+//! | `kv` | `aqueduct::kv`, a replicated key-value store |
+//! | `chain` | `aqueduct::chain`, chain replication with `kv` as its control plane |
 //!
 //! # Protocol internals
 //!

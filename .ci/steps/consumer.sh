@@ -51,36 +51,13 @@ step_feature_pairs() {
     check_features raft single-term-leader
 }
 
-# need_declared_rust MANIFEST: puts the manifest's `rust-version` first on the PATH.
-need_declared_rust() {
-    local version
-    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$root/$1" | grep .)
-    need_conda "rust-$version" "rust=$version.0"
-    rustc --version | grep -F "rustc $version." | sed "s|^|= $1: |"
-}
-
-# `raft`, `kv`, `chain` and the command declare a newer compiler, which redb needs.
-step_msrv() {
-    export CARGO_TARGET_DIR=$root/target/msrv
-    path_consumer
-    need_declared_rust Cargo.toml
-    check_features trace rpc futures mio sim axum tonic secure
-    need_declared_rust src/chain/Cargo.toml
-    check_features chain secure
-    need_declared_rust src/cli/Cargo.toml
-    cargo check --locked --manifest-path "$root/Cargo.toml" -p aqueduct-cli
-}
-
 # Compiles, but does not link or run, for other systems.
 step_other_targets() {
-    local version target
+    local target
     local targets=(x86_64-pc-windows-msvc aarch64-apple-darwin aarch64-linux-android
         armv7-linux-androideabi)
-    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml).0
-    need_conda "rust-$version-targets" "rust=$version" \
-        $(printf "rust-std-%s=$version " "${targets[@]}" wasm32-unknown-unknown)
+    rustup target add "${targets[@]}" wasm32-unknown-unknown
     path_consumer
-    export CARGO_TARGET_DIR=$root/target/msrv
     for target in "${targets[@]}"; do
         CARGO_BUILD_TARGET=$target check_features runtime
         CARGO_BUILD_TARGET=$target check_features trace rpc futures mio sim

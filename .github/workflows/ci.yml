@@ -19,7 +19,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
-      - run: rustup toolchain install 1.95.0 --profile default && rustup default 1.95.0
+      - run: rustup toolchain install 1.100.1 --profile default && rustup default 1.100.1
       # The tests create user and network namespaces, and loop devices.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ${{ matrix.command }}
@@ -34,6 +34,7 @@ jobs:
     steps:
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@v5
+      - run: rustup toolchain install 1.100.1 --profile minimal && rustup default 1.100.1
       # The tests of `platform_tests` in .ci/steps/platforms.sh. Other suites assume Linux.
       - run: cargo test --locked --test conformance
       - if: ${{ !cancelled() }}

@@ -15,7 +15,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.95.0 --profile minimal --target x86_64-unknown-linux-musl && rustup default 1.95.0
+      - run: rustup toolchain install 1.100.1 --profile minimal --target x86_64-unknown-linux-musl && rustup default 1.100.1
       - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring mmdebstrap musl-tools
       - run: packaging/build.sh target/packages
       - name: Check that the tag names this version

@@ -13,7 +13,7 @@ pub(crate) struct Backoff {
 impl Backoff {
     pub(crate) const FIRST: Duration = Duration::from_millis(250);
     const DOUBLINGS: u32 = 4;
-    const MAX: Duration = Duration::from_secs(300);
+    const MAX: Duration = Duration::from_mins(5);
 
     pub(crate) fn next(&mut self) -> Duration {
         self.next_at(Instant::now())

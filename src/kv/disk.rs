@@ -386,7 +386,7 @@ impl Disk {
         // Allow a factor of six, because redb rounds each value's size up to a power of two, and
         // grows the file by doubling.
         if metadata.is_some_and(|file| file.len() > 6 * live + SLACK_BYTES) {
-            match self.db.compact() {
+            match self.db.compact(redb::CompactionMode::Balanced) {
                 // Compaction fails while a backup reads the database. The next snapshot tries
                 // again.
                 Ok(_) | Err(redb::CompactionError::TransactionInProgress) => {}

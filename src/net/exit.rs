@@ -62,10 +62,8 @@ pub fn set_exit_drain(timeout: Duration) {
 /// Closes every stream and listener of the process when dropped, and delivers their written data.
 ///
 /// The same happens automatically when `main` returns or panics, and on Unix also when any thread
-/// calls `std::process::exit`. On Windows, drop a guard before `process::exit`, at the end of a
-/// DLL's work, or in a program that is built with Rust older than 1.90. In the first two cases,
-/// Windows ends all other threads before it runs an exit handler. In the third, `std` closes all
-/// sockets when `main` returns.
+/// calls `std::process::exit`. On Windows, drop a guard before `process::exit` and at the end of a
+/// DLL's work, because Windows then ends all other threads before it runs an exit handler.
 ///
 /// A peer buffers up to 4 MiB beyond its window for an exiting process, so the exit seldom waits
 /// for the peer's application. If more data remains, the exit waits as long as a peer acknowledges

@@ -109,7 +109,7 @@ impl Default for Config {
     fn default() -> Self {
         Config {
             connect_timeout: Duration::from_secs(20),
-            user_timeout: Some(Duration::from_secs(15 * 60)),
+            user_timeout: Some(Duration::from_mins(15)),
             idle_timeout: None,
             keepalive: None,
             idle_probe: Some(Duration::from_secs(15)),

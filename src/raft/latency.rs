@@ -22,7 +22,7 @@ const SAMPLE_MAX: Duration = Duration::from_secs(5);
 const ELECTION_SAMPLE_TTL: Duration = Duration::from_secs(3);
 /// How long a sample extends the quorum timeout. It is long, so that a leader does not consider its
 /// quorum lost during the first slow write after an idle period.
-const QUORUM_SAMPLE_TTL: Duration = Duration::from_secs(300);
+const QUORUM_SAMPLE_TTL: Duration = Duration::from_mins(5);
 
 /// What a latency sample measures. A peer is identified by its address.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

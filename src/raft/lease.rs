@@ -15,7 +15,7 @@ use openraft::{Config, Instant, Raft};
 use crate::types::StandardTypes;
 
 /// What is added to a lease that openraft must not enforce.
-pub(crate) const UNUSED: Duration = Duration::from_secs(3_600);
+pub(crate) const UNUSED: Duration = Duration::from_hours(1);
 
 /// Returns how long a follower refuses other candidates after it has heard its leader.
 pub(crate) fn lease_of(config: &Config) -> Duration {

@@ -196,10 +196,7 @@ pub(super) fn encode_response<T: Serialize>(response: &Result<T, Fault>) -> Byte
         Err(fault) => Err(fault.clone()),
     };
     let body = encoded.unwrap_or_else(|fault| {
-        let mut end = fault.text.len().min(TEXT_BYTES_MAX);
-        while !fault.text.is_char_boundary(end) {
-            end -= 1;
-        }
+        let end = fault.text.floor_char_boundary(TEXT_BYTES_MAX);
         [&[1, fault.kind.number()], &fault.text.as_bytes()[..end]].concat()
     });
     body.into()

@@ -304,13 +304,13 @@ impl Checker {
         info: &Info,
         rtt_min: Duration,
     ) -> Result<(), String> {
-        if let Some(before) = self.state {
-            if !is_valid_transition(before, info.state) {
-                return Err(format!(
-                    "invalid state transition: {before:?} to {:?}",
-                    info.state
-                ));
-            }
+        if let Some(before) = self.state
+            && !is_valid_transition(before, info.state)
+        {
+            return Err(format!(
+                "invalid state transition: {before:?} to {:?}",
+                info.state
+            ));
         }
         self.state = Some(info.state);
         if let Some(rtt) = info.min_rtt.filter(|rtt| *rtt + CLOCK_UNIT < rtt_min) {

@@ -24,12 +24,11 @@ pub fn fill(label: u64, offset: u64, buffer: &mut [u8]) {
     let (head, rest) = buffer.split_at_mut(first.min(buffer.len()));
     head.copy_from_slice(&word(key, offset / 8)[skip..skip + head.len()]);
     let mut index = offset.div_ceil(8);
-    let mut words = rest.chunks_exact_mut(8);
-    for chunk in &mut words {
-        chunk.copy_from_slice(&word(key, index));
+    let (words, tail) = rest.as_chunks_mut();
+    for chunk in words {
+        *chunk = word(key, index);
         index += 1;
     }
-    let tail = words.into_remainder();
     tail.copy_from_slice(&word(key, index)[..tail.len()]);
 }
 

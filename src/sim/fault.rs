@@ -112,7 +112,7 @@ impl LossState {
                 })
             }
             Loss::Numbered(numbers) => numbers.contains(&number),
-            Loss::EveryNth(n) => *n > 0 && self.seen % n == 0,
+            Loss::EveryNth(n) => *n > 0 && self.seen.is_multiple_of(*n),
         }
     }
 }

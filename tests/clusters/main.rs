@@ -1,5 +1,4 @@
 //! Cluster tests. They share one binary, so that openraft is instantiated once and their waits overlap.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod accidents;
 mod chain;

@@ -2,7 +2,6 @@
 //!
 //! This is a separate binary because it measures the memory, descriptors and threads of the whole
 //! process.
-#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 use std::sync::Arc;
 

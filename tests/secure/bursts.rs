@@ -2,7 +2,6 @@
 //!
 //! Both ends must run all their handshakes within the connect timeout. That can take a whole core,
 //! so no other test runs beside this one.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod keys;
 

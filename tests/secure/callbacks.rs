@@ -24,7 +24,7 @@ struct Callbacks {
 
 impl Callbacks {
     fn call(&self) {
-        let counted = (self.calls_left).fetch_update(SeqCst, SeqCst, |it| it.checked_sub(1));
+        let counted = (self.calls_left).try_update(SeqCst, SeqCst, |it| it.checked_sub(1));
         assert!(counted.is_ok(), "two\nlines{}", "!".repeat(1_000));
     }
 

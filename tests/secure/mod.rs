@@ -1,5 +1,4 @@
 //! Secure mode: against an attacker on the path in the simulator, and through each socket API.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod alerts;
 mod authority;

@@ -1,7 +1,5 @@
 //! qlog traces are accurate, and recording them does not change the connection's behavior.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -1,6 +1,5 @@
 //! Packets over TCP, on real sockets. `tests/sim/tcp.rs` checks the timers in virtual time.
 
-#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 #![expect(
     clippy::disallowed_methods,
     reason = "the time to close a socket or to switch is real time"

@@ -1,7 +1,5 @@
 //! Checks that each end of a loopback transfer writes its own qlog trace file.
 
-#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
-
 use std::fs;
 use std::io::{Read, Write};
 use std::thread;

@@ -68,8 +68,8 @@ fn word(seed: u64, index: u64) -> [u8; 8] {
 pub fn bytes_from(seed: u64, from: u64, len: usize) -> Vec<u8> {
     let skipped = (from % 8) as usize;
     let mut data = vec![0; (skipped + len).next_multiple_of(8)];
-    for (chunk, index) in data.chunks_exact_mut(8).zip(from / 8..) {
-        chunk.copy_from_slice(&word(seed, index));
+    for (chunk, index) in data.as_chunks_mut().0.iter_mut().zip(from / 8..) {
+        *chunk = word(seed, index);
     }
     data.drain(..skipped);
     data.truncate(len);

@@ -15,7 +15,7 @@ use crate::wire::ChainName;
 
 /// The connections at which a replica refuses clients.
 const CONNECTIONS_MAX: usize = 8_192;
-const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
+const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_hours(1);
 
 /// Settings for a [`ChainNode`](crate::ChainNode).
 #[derive(Clone, Debug)]

@@ -16,7 +16,7 @@ use crate::cluster::output::{Done, Output};
 
 const POLL: Duration = Duration::from_millis(100);
 /// The default time for a node to be started and to catch up.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long a command waits for facts that only its advice needs.
 const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Lets a request that began with the command end first, because its error says more.

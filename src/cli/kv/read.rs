@@ -95,7 +95,7 @@ async fn list_pages(
 
 fn print_records(found: &Found, keys: bool, out: Output) -> Done {
     for (key, record) in &found.records {
-        let record = Some(record).filter(|_| !keys);
+        let record = (!keys).then_some(record);
         let text = record.map_or_else(|| one_line(key), |it| assignment(key, &it.value));
         let mut object = record_json(key, record);
         object["revision"] = found.applied_index.into();

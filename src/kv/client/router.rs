@@ -409,7 +409,7 @@ impl Router {
         let method = call.method | if forwards { FORWARD } else { 0 };
         let sending = self.nodes.call(address, method, call.body.clone(), wait);
         // A slow request gains nothing by moving from one follower to another.
-        let grace_multiple = Some(call.grace_multiple).filter(|_| !forwards);
+        let grace_multiple = (!forwards).then_some(call.grace_multiple);
         call.grace_multiple = call.grace_multiple.saturating_add(forwards.into());
         let failures = &mut call.failures;
         match call.target {

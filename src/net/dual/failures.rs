@@ -19,7 +19,7 @@ const STREAM_HOLDS: &[Hold] = &[hold(2, 0), hold(30, 8), hold(120, 32), hold(600
 /// How long other connects wait for the outcome of a trial, which is the first stream after a hold.
 const TRIAL_TIME: Duration = Duration::from_secs(15);
 /// Failures are forgotten once aqueduct has been back in use for this long.
-const FORGET_AFTER: Duration = Duration::from_secs(600);
+const FORGET_AFTER: Duration = Duration::from_mins(10);
 
 pub(super) static FAILURES: Mutex<Failures> = Mutex::new(Failures(VecDeque::new()));
 

@@ -86,8 +86,8 @@ extern "C" fn run() {
 
 /// Returns whether Windows has taken away the threads or the sockets.
 ///
-/// `ExitProcess` ends all other threads before any handler runs, and lets no new one start. Before
-/// Rust 1.90, `std` calls `WSACleanup` when `main` returns.
+/// `ExitProcess` ends all other threads before any handler runs, and lets no new one start. A host
+/// program in another language may have called `WSACleanup`.
 fn is_torn_down() -> bool {
     const WSANOTINITIALISED: i32 = 10_093;
     runtime::spawn("aqueduct-exit".into(), || {}).is_err()

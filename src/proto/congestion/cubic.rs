@@ -300,10 +300,10 @@ impl Controller for Cubic {
     fn on_undo(&mut self, _now: Time) {
         // Keep the current state if the window has already outgrown the saved one (RFC 9438
         // s4.9.2).
-        if let Some(undo_state) = self.undo_state.take() {
-            if undo_state.cwnd >= self.current.cwnd {
-                self.current = *undo_state;
-            }
+        if let Some(undo_state) = self.undo_state.take()
+            && undo_state.cwnd >= self.current.cwnd
+        {
+            self.current = *undo_state;
         }
     }
 

@@ -104,10 +104,8 @@ impl HyStart {
     /// Processes an ACK in slow start, for which [`HyStart::is_applicable`] must be true.
     /// `begins_round` is true for the first ACK of a round.
     pub(super) fn on_ack(&mut self, sample: &AckSample, begins_round: bool) -> Decision {
-        if begins_round {
-            if let Some(flight) = self.begin_round(sample.min_rtt) {
-                return Decision::Leave(path_bytes(sample, flight));
-            }
+        if begins_round && let Some(flight) = self.begin_round(sample.min_rtt) {
+            return Decision::Leave(path_bytes(sample, flight));
         }
         if let Some(rtt) = sample.rtt {
             self.samples += 1;

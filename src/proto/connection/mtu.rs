@@ -67,7 +67,7 @@ const WORTHWHILE: u64 = 4;
 const WINDOW_SHARE: u64 = 8;
 /// The time after which a finished search probes again for a larger MTU (RFC 8899 s5.1.1,
 /// PMTU_RAISE_TIMER).
-const RAISE_INTERVAL: Duration = Duration::from_secs(600);
+const RAISE_INTERVAL: Duration = Duration::from_mins(10);
 /// This many lost MTU probes in a row confirm a suspected black hole. At 30% random loss, one in
 /// 200 million suspicions is confirmed wrongly. While the probes run, data is sent in datagrams of
 /// [`BASE`] bytes.

@@ -179,10 +179,11 @@ fn try_spare(connection: &mut Connection, now: Time, sockets: &mut impl Sockets)
 fn update_links(connection: &mut Connection, now: Time, sockets: &mut impl Sockets) {
     while let Some((link, action)) = connection.poll_links() {
         sockets.close_link(link);
-        if action == LinkAction::Open && !connection.is_over() {
-            if let Err(error) = sockets.open_link(connection, link) {
-                connection.handle_link(now, Carrier::Link(link), Err(error));
-            }
+        if action == LinkAction::Open
+            && !connection.is_over()
+            && let Err(error) = sockets.open_link(connection, link)
+        {
+            connection.handle_link(now, Carrier::Link(link), Err(error));
         }
     }
     let state = sockets.link_state(connection);

@@ -292,14 +292,13 @@ impl<'a> Received<'a> {
     /// left to decrypt.
     #[inline(always)]
     fn lend_slab(&self, connection: &mut Connection) {
-        if let Buffer::Slab(slab, len) = &self.buffer {
-            if self.end == *len
+        if let Buffer::Slab(slab, len) = &self.buffer
+            && (self.end == *len
                 || !self.buffer.bytes()[self.end..]
                     .chunks(self.stride)
-                    .any(wire::is_sealed)
-            {
-                connection.begin_receive_batch(slab, *len);
-            }
+                    .any(wire::is_sealed))
+        {
+            connection.begin_receive_batch(slab, *len);
         }
     }
 }

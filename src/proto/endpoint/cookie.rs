@@ -297,13 +297,13 @@ impl Body {
                 first: PacketNumber::new(u64::from(reader.u32()?)),
                 window: Window::new(reader.u32()?),
                 max_datagram: reader.u16()?,
-                max_ack_delay: Some(Duration::from_micros(u64::from(reader.u32()?)))
-                    .filter(|_| has(present::MAX_ACK_DELAY)),
-                idle_timeout: Some(Duration::from_millis(u64::from(reader.u32()?)))
-                    .filter(|_| has(present::IDLE_TIMEOUT)),
-                dgram_max: Some(reader.u16()?).filter(|_| has(present::DGRAM_MAX)),
-                features: Some(reader.u32()?).filter(|_| has(present::FEATURES)),
-                incarnation: Some(reader.u64()?).filter(|_| has(present::INCARNATION)),
+                max_ack_delay: has(present::MAX_ACK_DELAY)
+                    .then_some(Duration::from_micros(u64::from(reader.u32()?))),
+                idle_timeout: has(present::IDLE_TIMEOUT)
+                    .then_some(Duration::from_millis(u64::from(reader.u32()?))),
+                dgram_max: has(present::DGRAM_MAX).then_some(reader.u16()?),
+                features: has(present::FEATURES).then_some(reader.u32()?),
+                incarnation: has(present::INCARNATION).then_some(reader.u64()?),
             },
         })
     }

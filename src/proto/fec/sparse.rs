@@ -91,9 +91,8 @@ impl Block {
             symbol += 1;
         };
         add(column, head);
-        let whole = rest.chunks_exact(SYMBOL_BYTES);
-        let tail = whole.remainder();
-        whole.for_each(|it| add(0, it));
+        let (whole, tail) = rest.as_chunks::<SYMBOL_BYTES>();
+        whole.iter().for_each(|it| add(0, it));
         add(0, tail);
     }
 }

@@ -313,10 +313,12 @@ impl Routing {
             true => via == Carrier::Socket,
             false => via == Carrier::Accepted && info.is_probing,
         };
-        if let Some(tcp) = self.tcp.as_mut().filter(|_| tests_other) {
-            if tcp.next_check <= now && !info.is_newest && !self.path.is_changing() {
-                (tcp.next_check, info.is_newest) = (now + (pto * 2).max(CHECK_GAP_MIN), true);
-            }
+        if let Some(tcp) = self.tcp.as_mut().filter(|_| tests_other)
+            && tcp.next_check <= now
+            && !info.is_newest
+            && !self.path.is_changing()
+        {
+            (tcp.next_check, info.is_newest) = (now + (pto * 2).max(CHECK_GAP_MIN), true);
         }
         let from = Route::back_to(meta, via.transport());
         (self.path).on_packet(now, from, info, pto, || cx.random.next())

@@ -488,10 +488,10 @@ impl Path {
 
     /// Counts `len` sent bytes toward the anti-amplification limit.
     pub(super) fn on_sent(&mut self, len: u64) {
-        if let Some(change) = &mut self.change {
-            if change.kind == ChangeKind::Rebound {
-                change.sent = change.sent.saturating_add(len);
-            }
+        if let Some(change) = &mut self.change
+            && change.kind == ChangeKind::Rebound
+        {
+            change.sent = change.sent.saturating_add(len);
         }
     }
 

@@ -73,10 +73,10 @@ impl Delivery {
         size: u64,
         inflight: u64,
     ) -> Snapshot {
-        if let Some(from) = self.unused_from.take() {
-            if inflight == 0 || from < now {
-                self.after_gap = Some(number);
-            }
+        if let Some(from) = self.unused_from.take()
+            && (inflight == 0 || from < now)
+        {
+            self.after_gap = Some(number);
         }
         // Idle time must not count toward the next interval. Waiting for the pacer is not idle
         // time, even if all earlier packets were acknowledged meanwhile.

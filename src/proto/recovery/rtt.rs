@@ -25,7 +25,7 @@ const RESTART_GAP_MIN: Nanos = Nanos::of(Duration::from_millis(100));
 
 /// The minimum RTT expires after between half of this time and all of it, so that a longer route is
 /// noticed even without loss. Linux also uses five minutes.
-const MIN_RTT_WINDOW: Duration = Duration::from_secs(300);
+const MIN_RTT_WINDOW: Duration = Duration::from_mins(5);
 
 /// Estimates the smoothed RTT, the RTT variation and the minimum RTT.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -209,10 +209,8 @@ impl SentPackets {
         range: RangeInclusive<PacketNumber>,
         mut found: impl FnMut(PacketNumber, Resolved),
     ) {
-        if has_fast_path {
-            if let Some((number, packet)) = self.acknowledge_only(&range) {
-                return found(number, packet);
-            }
+        if has_fast_path && let Some((number, packet)) = self.acknowledge_only(&range) {
+            return found(number, packet);
         }
         let newest = self.next_number().prev();
         let (start, end) = (self.first.max(*range.start()), newest.min(*range.end()));

@@ -119,7 +119,7 @@ impl Budget {
     fn try_reserve(&self, bytes: usize) -> bool {
         let reserve = |held: usize| held.checked_add(bytes).filter(|sum| *sum <= self.limit);
         self.held
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, reserve)
             .is_ok()
     }
 
@@ -246,7 +246,7 @@ impl Account {
                 self.lead = target.min(budget.limit / LEAD_PARTS - others);
                 Some(others + self.lead)
             };
-            let _ = (budget.leads).fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
+            let _ = (budget.leads).try_update(Ordering::Relaxed, Ordering::Relaxed, update);
         }
         wanted.min(len_u64(self.lead))
     }

@@ -340,7 +340,7 @@ fn encode_ranges(
     ranges: impl Iterator<Item = RangeInclusive<PacketNumber>>,
 ) -> u8 {
     let mut count = 0;
-    let parts = buffer.chunks_exact_mut(RANGE_LEN);
+    let parts = buffer.as_chunks_mut::<RANGE_LEN>().0.iter_mut();
     for (part, range) in parts.take(ACK_RANGES_ENCODE_MAX).zip(ranges) {
         debug_assert!(
             range.end().plus(1) < start && range.start() <= range.end(),

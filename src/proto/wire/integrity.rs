@@ -63,7 +63,7 @@ fn checksum_of_start(first: [u8; at::CHECKSUM]) -> u32 {
 }
 
 /// The CRC's remainder of eight bytes that are zero except for one, by its position and value.
-#[expect(
+#[allow(
     clippy::indexing_slicing,
     clippy::as_conversions,
     reason = "the compiler evaluates this"

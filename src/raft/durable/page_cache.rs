@@ -20,11 +20,11 @@ const CHUNK_BYTES: usize = 2 << 20;
 
 /// The file must be synced, because only clean pages can be dropped. A sound file is not written.
 pub(super) fn reconcile(file: &File) -> io::Result<()> {
-    let lock = FileBackend::new(file.try_clone()?).map_err(io::Error::other)?;
+    let lock = FileBackend::new(file.try_clone()?);
     // Never write under a running node. Opening the database reports why the lock was refused.
     if matches!(lock.try_lock_range(Unbounded, Unbounded), Ok(true)) {
         let written = write_missing(file);
-        written.and(lock.close())?;
+        written.and(lock.close().map_err(io::Error::from))?;
     }
     Ok(fadvise(file, 0, None, Advice::DontNeed)?)
 }

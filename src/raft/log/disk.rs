@@ -10,7 +10,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use redb::{Database, Durability, ReadableDatabase, TableDefinition};
+use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::sweep::Sweep;
 
@@ -121,14 +121,14 @@ pub(super) fn commit<'w>(
                 Write::Meta { name, sealed, .. } => {
                     meta.insert(name, &sealed[..])?;
                 }
-                Write::Truncate { since } => log.retain_in::<u64, _>(since.., |_, _| false)?,
+                Write::Truncate { since } => log.retain_in(since.., |_, _| false)?,
                 Write::Purge {
                     until,
                     id,
                     truncates,
                 } => {
                     if *truncates {
-                        log.retain_in::<u64, _>(until.., |_, _| false)?;
+                        log.retain_in(until.., |_, _| false)?;
                     }
                     *sweep = Sweep::below(*until);
                     sweep.step(&mut log, [])?;

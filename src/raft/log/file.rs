@@ -141,7 +141,7 @@ impl LogFile {
         // redb rounds each value up to a power of two, and grows the file by doubling.
         if live <= COMPACT_BYTES_MAX && len > 4 * live + SLACK_BYTES {
             let mut db = self.db.0.write().unwrap_or_else(PoisonError::into_inner);
-            db.compact()?;
+            db.compact(redb::CompactionMode::Balanced)?;
         }
         Ok(false)
     }

@@ -53,6 +53,6 @@ impl Sweep {
             }
         }
         self.until = (end < until).then_some(until);
-        log.retain_in::<u64, _>(..end, |_, _| false)
+        log.retain_in(..end, |_, _| false)
     }
 }

@@ -158,10 +158,10 @@ impl DedupTable {
 
     /// Records that a [`Seen::New`] call was not executed, so that it can be retried.
     pub fn abort(&mut self, key: &IdemKey) {
-        if let Some(client) = self.clients.get_mut(&key.client) {
-            if client.answers.get(&key.seq) == Some(&None) {
-                client.answers.remove(&key.seq);
-            }
+        if let Some(client) = self.clients.get_mut(&key.client)
+            && client.answers.get(&key.seq) == Some(&None)
+        {
+            client.answers.remove(&key.seq);
         }
     }
 }

@@ -71,11 +71,7 @@ impl Status {
 
     /// Returns the text, truncated at a character boundary to fit in a frame.
     pub(super) fn short_text(&self) -> &str {
-        let mut end = self.text.len().min(TEXT_BYTES_MAX);
-        while !self.text.is_char_boundary(end) {
-            end -= 1;
-        }
-        &self.text[..end]
+        &self.text[..self.text.floor_char_boundary(TEXT_BYTES_MAX)]
     }
 }
 

@@ -156,10 +156,10 @@ impl BodyQueue {
     }
 
     fn schedule(&mut self, id: u64) {
-        if let Some(body) = self.bodies.get_mut(&id) {
-            if !std::mem::replace(&mut body.is_scheduled, true) {
-                self.ready.push_back(id);
-            }
+        if let Some(body) = self.bodies.get_mut(&id)
+            && !std::mem::replace(&mut body.is_scheduled, true)
+        {
+            self.ready.push_back(id);
         }
     }
 

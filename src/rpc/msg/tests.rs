@@ -215,7 +215,10 @@ fn large_bodies_interleave_and_small_calls_overtake_them() {
     let chunks = std::iter::from_fn(|| parser.next().expect("valid"))
         .filter(|frame| frame.kind == Kind::Chunk);
     let ids: Vec<u64> = chunks.map(|frame| frame.id).collect();
-    assert!(ids.chunks_exact(2).all(|pair| pair == long), "{ids:?}");
+    assert!(
+        ids.as_chunks::<2>().0.iter().all(|pair| *pair == long),
+        "{ids:?}"
+    );
 }
 
 #[test]
@@ -228,11 +231,11 @@ fn unread_body_does_not_block_other_bodies() {
     for _ in 0..100 {
         pair.run();
         for event in pair.server_events() {
-            if let Event::Chunk { id, data } = event {
-                if id == streamed {
-                    got += data.len();
-                    pair.server.consumed(id, data.len());
-                }
+            if let Event::Chunk { id, data } = event
+                && id == streamed
+            {
+                got += data.len();
+                pair.server.consumed(id, data.len());
             }
         }
     }

@@ -202,7 +202,7 @@ fn aggregation_delays_datagrams_until_next_burst() {
         fixture.enter(now, 0, 1_000);
         fixture.run(FOREVER);
         let left = *fixture.times().last().expect("the datagram was forwarded");
-        assert!(left.as_nanos() % 5_000_000 == 0);
+        assert!(left.as_nanos().is_multiple_of(5_000_000));
         waited += left - now - ms(1);
         fixture.left.clear();
     }

@@ -552,11 +552,7 @@ impl Fields<'_> {
 
 /// Truncates `text` to at most `TEXT_MAX` bytes, at a character boundary.
 fn shortened(text: &str) -> &str {
-    let mut end = text.len().min(TEXT_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    &text[..text.floor_char_boundary(TEXT_MAX)]
 }
 
 #[cfg(test)]

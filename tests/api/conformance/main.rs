@@ -4,7 +4,6 @@
 //! present and future deadlines, closing during a timed wait, and concurrent use of all methods.
 //! These are the usual conformance cases for network stacks. None of them asserts on elapsed time.
 //! `exit` adds the delivery at process exit, because this suite runs on every platform.
-#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 mod blocking;
 mod exit;

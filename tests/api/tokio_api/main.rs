@@ -3,7 +3,6 @@
 //!
 //! In addition, `tests/shell/tokio_suite.sh` runs tokio's own TCP tests over this API. `simulated`
 //! repeats the cases that need no real socket over `aqueduct::sim::tokio`, whose hosts `world` tests.
-#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 mod cancel;
 mod datagrams;

@@ -62,6 +62,7 @@ fn a_parked_runtime_still_accepts_and_acknowledges() {
 /// A waker whose destructor runs a closure.
 struct OnDrop(Mutex<Box<dyn FnMut() + Send>>);
 
+#[expect(clippy::manual_noop_waker, reason = "its destructor has an effect")]
 impl Wake for OnDrop {
     fn wake(self: Arc<Self>) {}
 }

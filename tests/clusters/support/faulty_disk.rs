@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, mpsc};
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use aqueduct_testkit::random::Random;
 
@@ -208,24 +208,24 @@ impl Image {
 }
 
 impl StorageBackend for FaultyDisk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(u64::try_from(self.0.lock().unwrap().now.len()).unwrap())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let image = self.0.lock().unwrap();
         let at = usize::try_from(offset).unwrap();
         let found = image.now.get(at..at + out.len());
-        out.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(found.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let len = usize::try_from(len).unwrap();
-        self.0.lock().unwrap().change(Change::Len(len))
+        Ok(self.0.lock().unwrap().change(Change::Len(len))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let stall = self.0.lock().unwrap().stall.take();
         stall.into_iter().flatten().for_each(drop);
         let sync_time = self.0.lock().unwrap().sync_time;
@@ -235,7 +235,7 @@ impl StorageBackend for FaultyDisk {
         let mut image = self.0.lock().unwrap();
         image.syncs += 1;
         if image.faults.syncs_fail {
-            return Err(io::Error::other("injected sync failure"));
+            return Err(io::Error::other("injected sync failure").into());
         }
         if !image.faults.syncs_are_lost && image.draw_power() {
             image.sync();
@@ -243,9 +243,9 @@ impl StorageBackend for FaultyDisk {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let at = usize::try_from(offset).unwrap();
         let change = Change::Write(at, data.to_vec());
-        self.0.lock().unwrap().change(change)
+        Ok(self.0.lock().unwrap().change(change)?)
     }
 }

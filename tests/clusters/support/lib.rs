@@ -1,7 +1,5 @@
 //! What the tests of Raft, the store and the chain share.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 pub mod archive;
 pub mod faulty_disk;
 pub mod history;

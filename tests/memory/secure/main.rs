@@ -1,6 +1,5 @@
 //! The memory use of secure connections. The tests count all allocations of the process, so they
 //! need their own binary.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::alloc::System;
 use std::io::{Read, Write};

@@ -201,9 +201,9 @@ fn read_all(mut stderr: ChildStderr) -> String {
 /// --test` does not build examples.
 pub(crate) fn program(example: &str) -> PathBuf {
     static BUILT: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    // The test executable is at target/PROFILE/deps/TEST-HASH.
+    // The test executable is at target/PROFILE/build/PACKAGE/HASH/out/TEST.
     let test = std::env::current_exe().unwrap();
-    let directory = test.parent().and_then(Path::parent).unwrap();
+    let directory = test.ancestors().nth(5).unwrap();
     let mut built = BUILT.lock().unwrap();
     if let (Some(cargo), false) = (std::env::var_os("CARGO"), built.contains(example)) {
         build(Path::new(&cargo), example, directory);

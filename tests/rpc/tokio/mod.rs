@@ -1,6 +1,5 @@
 //! Tests of the async RPC API (`aqueduct::msg::tokio`), over aqueduct streams and over in-memory
 //! pipes with a paused clock.
-#![expect(clippy::unwrap_used, reason = "a test panics on any unexpected result")]
 
 mod both_apis;
 mod close;

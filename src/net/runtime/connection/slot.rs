@@ -82,10 +82,10 @@ impl ConnectionSlot {
 
 fn pack(mut connection: Box<Connection>) -> Packed {
     let packed = connection.pack_in_place();
-    if let Ok(mut spares) = SPARES.try_lock() {
-        if spares.len() < SPARES_MAX {
-            spares.push(connection);
-        }
+    if let Ok(mut spares) = SPARES.try_lock()
+        && spares.len() < SPARES_MAX
+    {
+        spares.push(connection);
     }
     packed
 }

@@ -315,10 +315,11 @@ fn destination_addr(local: SocketAddr, meta: &Meta) -> SocketAddr {
     {
         at.set_ip(ip);
     }
-    if let (SocketAddr::V6(at), SocketAddr::V6(from)) = (&mut at, meta.from) {
-        if at.scope_id() == 0 && at.ip().is_unicast_link_local() {
-            at.set_scope_id(from.scope_id());
-        }
+    if let (SocketAddr::V6(at), SocketAddr::V6(from)) = (&mut at, meta.from)
+        && at.scope_id() == 0
+        && at.ip().is_unicast_link_local()
+    {
+        at.set_scope_id(from.scope_id());
     }
     at
 }

@@ -92,7 +92,7 @@ impl EventLoop<'_> {
 
     /// Polls once, either for events or on the last active socket. Returns the number of datagrams.
     fn spin(&mut self, now: Time, attempt: u32, target: WaitTarget) -> io::Result<usize> {
-        if attempt % SPINS_PER_EPOLL != 0 && self.ready.add_hot() {
+        if !attempt.is_multiple_of(SPINS_PER_EPOLL) && self.ready.add_hot() {
             return Ok(self.receive(now, target));
         }
         self.poll_events()?;

@@ -28,7 +28,7 @@ impl Permit {
     pub(crate) fn acquire(peer: SocketAddr) -> Result<Permit, TrialError> {
         let max = spares_max();
         let add = |open| (open < max).then_some(open + 1);
-        let added = OPEN.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let added = OPEN.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         added.map_err(|_| TrialError::Busy)?;
         let mut permit = Permit { free: 0 };
         permit.free = free_descriptors(&connected(peer).map_err(|_| TrialError::Unreachable)?);

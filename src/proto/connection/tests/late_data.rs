@@ -152,7 +152,7 @@ fn probes_are_rare_relative_to_data_packets() {
             return true;
         }
         number += 1;
-        number % 3 == 0
+        number.is_multiple_of(3)
     });
     pair.run_for(Duration::from_secs(60));
     let data = pair.server().acks.packets();

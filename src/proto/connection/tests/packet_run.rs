@@ -134,7 +134,7 @@ fn run_ops(config: &Config, ops: &[Op], is_per_packet: bool) -> (Vec<String>, us
             Op::Shutdown => {}
         }
         pair.transmit();
-        let sent: Vec<_> = pair.sent.drain(..).collect();
+        let sent: Vec<_> = std::mem::take(&mut pair.sent);
         let state = format!("{sent:?} {:?} {:?}", pair.client, pair.server);
         seen.push(state.replace("fast_paths: false", "fast_paths: true"));
     }

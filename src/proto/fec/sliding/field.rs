@@ -13,13 +13,10 @@ pub(super) type Equation = [u8; UNKNOWNS_MAX + ROW_BYTES];
 /// Replaces each row of `bytes` by a function of it and the same row of `other`.
 #[inline(always)]
 fn combine<const N: usize>(bytes: &mut [u8; N], other: &[u8; N], map: impl Fn(u128, u128) -> u128) {
-    const { assert!(N % ROW_BYTES == 0) };
-    let word = |row: &[u8]| u128::from_ne_bytes(row.try_into().expect("a whole row"));
-    for (row, other) in bytes
-        .chunks_exact_mut(ROW_BYTES)
-        .zip(other.chunks_exact(ROW_BYTES))
-    {
-        row.copy_from_slice(&map(word(row), word(other)).to_ne_bytes());
+    const { assert!(N.is_multiple_of(ROW_BYTES)) };
+    let (rows, others) = (bytes.as_chunks_mut().0, other.as_chunks::<ROW_BYTES>().0);
+    for (row, other) in rows.iter_mut().zip(others) {
+        *row = map(u128::from_ne_bytes(*row), u128::from_ne_bytes(*other)).to_ne_bytes();
     }
 }
 

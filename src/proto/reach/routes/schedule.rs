@@ -26,7 +26,7 @@ const STEP_MAX: Duration = Duration::from_secs(3);
 /// The time between probes after [`LONG_OUTAGE`], if no data is waiting. The peer is probably gone,
 /// so the rate stays below the one packet in 3 s of RFC 8085 s3.1.3.
 const SLOW_PROBE_INTERVAL: Duration = Duration::from_secs(4);
-const LONG_OUTAGE: Duration = Duration::from_secs(15 * 60);
+const LONG_OUTAGE: Duration = Duration::from_mins(15);
 /// The time between the starts of two rounds doubles this many times, from one step. Each trial
 /// takes a NAT mapping, and one of the address changes that the peer allows.
 const DOUBLINGS_MAX: u8 = 3;

@@ -8,7 +8,7 @@ use crate::time::Time;
 
 /// The limits of the time on TCP before the first check.
 const HOLD_MIN: Duration = Duration::from_secs(10);
-const HOLD_MAX: Duration = Duration::from_secs(600);
+const HOLD_MAX: Duration = Duration::from_mins(10);
 /// If UDP fails this soon after a return, the time before the first check doubles.
 const RELAPSE_SPAN: Duration = Duration::from_secs(60);
 /// The time after an unanswered check, and the least time after an answered one.

@@ -367,7 +367,7 @@ fn extreme_values_do_not_overflow() {
     assert_eq!(
         pacer
             .ready_at(Time::MAX, u16::MAX, ALL)
-            .map_or(Time::MAX, |at| at),
+            .unwrap_or(Time::MAX),
         Time::MAX
     );
 }

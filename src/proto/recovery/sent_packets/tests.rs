@@ -22,14 +22,14 @@ fn packet(n: u64) -> SentPacket {
     SentPacket {
         number: number(n),
         size: u16::try_from(n * 13 % 60_000).unwrap(),
-        imm: n % 2 == 0,
+        imm: n.is_multiple_of(2),
         contents: Contents {
             data: start..start.plus(len),
-            fin: n % 5 == 0,
+            fin: n.is_multiple_of(5),
             mtu_probe: probe.then_some(9_000),
             path_probe: false,
             dgram: n % 11 == 4,
-            marked: n % 3 == 0,
+            marked: n.is_multiple_of(3),
             repair: n % 4 == 1,
         },
     }

@@ -44,7 +44,7 @@ fn counters_stay_exact_after_ten_terabytes() {
         let last = recovery.next_number().prev();
         outcome.acked.clear();
         // In every thousandth flight, the second packet is acknowledged late.
-        let ranges = if first.get() / FLIGHT % 1_000 == 0 {
+        let ranges = if (first.get() / FLIGHT).is_multiple_of(1_000) {
             vec![first.plus(2)..=last, first..=first]
         } else {
             vec![first..=last]

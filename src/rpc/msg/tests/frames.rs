@@ -233,10 +233,10 @@ fn random_frames_cause_no_panic_or_memory_growth() {
                 output(&mut session);
             }
             while let Some(event) = session.poll_event() {
-                if let Event::Request(request) = event {
-                    if frames % 2 == 0 {
-                        session.respond(request.id, Ext::default(), request.body);
-                    }
+                if let Event::Request(request) = event
+                    && frames % 2 == 0
+                {
+                    session.respond(request.id, Ext::default(), request.body);
                 }
             }
             session.handle_timeout(Time::from_millis(frames));

@@ -210,10 +210,10 @@ impl Connection {
         let mut due = waiters.due(core);
         let idle = waiters.idle.take_if(|_| !core.session.is_serving());
         actions.extend(idle.map(Action::Raise));
-        if core.session.has_output() || core.session.is_closed() {
-            if let DriverState::Waiting(waker) = replace(&mut state.driver, DriverState::Notified) {
-                due.push(waker);
-            }
+        if (core.session.has_output() || core.session.is_closed())
+            && let DriverState::Waiting(waker) = replace(&mut state.driver, DriverState::Notified)
+        {
+            due.push(waker);
         }
         drop(state);
         due.into_iter().for_each(Waker::wake);

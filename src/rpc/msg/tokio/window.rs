@@ -250,7 +250,7 @@ impl State {
         let oldest = *self.waiting.first_key_value()?.0;
         let newest = *self.waiting.last_key_value()?.0;
         let is_overdue = |(at, _): Arrival| now - at >= self.timeout;
-        let is_owed = is_overdue(oldest) && self.admissions % OVERDUE_INTERVAL == 0;
+        let is_owed = is_overdue(oldest) && self.admissions.is_multiple_of(OVERDUE_INTERVAL);
         if !self.is_overloaded || is_owed || is_overdue(newest) {
             return Some(oldest);
         }

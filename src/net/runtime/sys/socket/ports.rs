@@ -266,10 +266,11 @@ impl PortRange {
     fn of(namespace: Namespace) -> Option<Arc<PortRange>> {
         let now = clock::now();
         // Never wait for the lock: in a forked child, the thread that holds it does not exist.
-        if let Ok(Some((of, read_at, range))) = RANGE.try_lock().as_deref() {
-            if *of == namespace && now < *read_at + RANGE_LIFE {
-                return Some(range.clone());
-            }
+        if let Ok(Some((of, read_at, range))) = RANGE.try_lock().as_deref()
+            && *of == namespace
+            && now < *read_at + RANGE_LIFE
+        {
+            return Some(range.clone());
         }
         if !cfg!(target_os = "linux") || !namespace.is_current() {
             return None;

@@ -273,7 +273,7 @@ impl Flow {
                 return None;
             }
             self.tokens -= i128::from(self.mtu);
-            return Some(self.now + self.path.rtt).filter(|_| !is_unlucky);
+            return (!is_unlucky).then(|| self.now + self.path.rtt);
         }
         if self.queue_bytes() + self.mtu > self.path.queue + self.mtu || is_unlucky {
             return None;
