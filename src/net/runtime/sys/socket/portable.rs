@@ -87,6 +87,13 @@ impl Socket {
     fn new(io: std::net::UdpSocket, bind: SocketAddr, peer: Option<SocketAddr>) -> Self {
         let state = UdpSocketState::new((&io).into())
             .inspect_err(|error| tracing::debug!(%error, "using UDP without ECN or offload"));
+        // `quinn-udp` asks for timestamps, which leave a GRO batch no room for its ECN mark.
+        #[cfg(any(target_os = "linux", target_os = "android"))]
+        let _ = nix::sys::socket::setsockopt(
+            &io,
+            nix::sys::socket::sockopt::ReceiveTimestampns,
+            &false,
+        );
         Socket {
             _port: PortUse::new(io.local_addr().map_or(0, |it| it.port()), peer),
             io: mio::net::UdpSocket::from_std(io),
