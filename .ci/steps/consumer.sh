@@ -4,7 +4,7 @@
 consumer() {
     mkdir -p "$scratch/consumer/src"
     cd "$scratch/consumer"
-    touch src/lib.rs
+    echo 'pub use aqueduct;' >src/lib.rs
     cp "$root/Cargo.lock" .
     printf '[package]\nname = "consumer"\nedition = "2024"\n\n[dependencies]\n' >Cargo.toml
     echo "aqueduct = { $1 }" >>Cargo.toml

@@ -508,6 +508,8 @@ fn promoted_learner_replaces_a_voter() {
         cluster.stop_node(leaves).await;
         client.put("k/120", "x").await.unwrap();
         cluster.nodes[&4].store().wait_applied(client.token()).await;
+        // openraft publishes the membership in another task than the one that applies entries.
+        until(|| cluster.nodes[&4].status().voters == voters).await;
         let status = client.status(&address).await.unwrap();
         assert_eq!((status.id, status.voters), (4, voters));
         let all = client.range("k/", None, Consistency::Linearizable).await;
