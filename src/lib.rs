@@ -158,7 +158,7 @@ pub use aqueduct_raft as raft;
 #[cfg(feature = "rpc")]
 #[doc(inline)]
 pub use aqueduct_rpc::{clock, detect, discovery, msg};
-// Inlining this crate would inline all of rustls too, because rustdoc 1.95 ignores `no_inline` in
+// Inlining this crate would inline all of rustls too, because rustdoc ignores `no_inline` in
 // another crate.
 #[cfg(feature = "secure")]
 #[doc(no_inline)]

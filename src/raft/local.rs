@@ -42,7 +42,7 @@ use crate::types::{NetTypes, RaftOf};
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// A type configuration with openraft's default IDs, addresses and runtime.
-// A struct with this bound must be `doc(hidden)`, because rustdoc 1.95 panics on its auto traits.
+// A struct with this bound must be `doc(hidden)`, because rustdoc 1.100 panics on its auto traits.
 pub trait BasicTypes:
     NetTypes<
         NodeId = u64,
