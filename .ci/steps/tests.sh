@@ -67,6 +67,8 @@ step_hyper() {
     grep -q '^test result: ok. [1-9]' target/ci/hyper.out || fail "no test ran"
     local example=(timeout 900 cargo run --example sim_http --features sim,axum,hyper)
     "${example[@]}" >target/ci/sim_http.out
+    # The second run must see another wall clock.
+    sleep 1
     "${example[@]}" | cmp - target/ci/sim_http.out || fail "sim_http does not repeat its run"
 }
 

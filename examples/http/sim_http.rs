@@ -14,14 +14,16 @@ use aqueduct::sim::tokio::{Listener, Stream, World};
 use aqueduct::sim::{Link, Loss, seed};
 use axum::{Router, routing::get};
 use http_body_util::{BodyExt, Empty};
-use hyper::Request;
+use hyper::{Request, header::DATE};
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, sleep};
 
 static PAGE: [u8; 100_000] = [7; 100_000];
 
 async fn serve() -> std::io::Result<()> {
-    let router = Router::new().route("/", get(async || PAGE.to_vec()));
+    // hyper would take this header from the wall clock, and the bytes would differ in each run.
+    let date = [(DATE, "Thu, 01 Jan 1970 00:00:00 GMT")];
+    let router = Router::new().route("/", get((date, PAGE.to_vec())));
     axum::serve(Listener::bind("0.0.0.0:80").await?, router).await
 }
 

@@ -32,7 +32,8 @@
 //!
 //! A seed repeats a run exactly, unless the program depends on one of these:
 //!
-//! * The wall clock and `std::time::Instant`. Use `tokio::time::Instant`.
+//! * The wall clock and `std::time::Instant`. Use `tokio::time::Instant`. A hyper server reads the wall clock
+//!   for its `Date` header, unless the response has one.
 //! * The order of a `HashMap`, or other random numbers of the program's own.
 //! * `select!` without `biased`, if several branches are ready. `watch` channels and `StreamMap` are
 //!   random too.
