@@ -33,7 +33,7 @@ build_programs() {
     library=$("$1" build --bin aqueduct --example={counter,echo,file_transfer,kv} \
         --message-format json-render-diagnostics | grep -o '[^"]*/libaqueduct-[0-9a-f]*\.rlib')
     rustc --edition 2024 tests/checks/compat/rpc.rs --extern "aqueduct=$library" \
-        $(printf -- '-L %s ' target/debug/build/*/*/out) -o "$2/examples/rpc"
+        $(printf -- '-Ldependency=%s ' target/debug/build/*/*/out) -o "$2/examples/rpc"
 }
 
 # Sets $old and $new to the directories with the programs of the release and of this tree.

@@ -40,7 +40,7 @@ int main(int count, char **words) {
 END
 libraries=("$built"/{,../../debug/}build/*/*/out)
 rustc --edition 2021 --target x86_64-pc-windows-gnu --crate-type cdylib,staticlib "$scratch/writer.rs" \
-    --extern aqueduct="$built/libaqueduct.rlib" "${libraries[@]/#/-L}" --out-dir "$scratch"
+    --extern aqueduct="$built/libaqueduct.rlib" "${libraries[@]/#/-Ldependency=}" --out-dir "$scratch"
 cd "$scratch"
 x86_64-w64-mingw32-gcc -DIN_DLL -o in_dll.exe host.c -lws2_32
 x86_64-w64-mingw32-gcc -o in_program.exe host.c libwriter.a -l{ws2_32,ntdll,userenv,bcrypt,dbghelp}
