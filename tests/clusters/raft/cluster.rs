@@ -36,7 +36,8 @@ async fn cluster_at(
     nodes
 }
 
-/// Waits until all nodes agree on a leader among them, and returns its index in `nodes`.
+/// Waits until all nodes agree on a leader among them that accepts writes, and returns its index in
+/// `nodes`. A new leader refuses writes until a quorum has responded.
 pub(crate) async fn leader(nodes: &[Node]) -> usize {
     let led = async {
         loop {
@@ -45,7 +46,10 @@ pub(crate) async fn leader(nodes: &[Node]) -> usize {
                 .map(|node| node.raft.metrics().borrow_watched().current_leader)
                 .collect();
             let at = nodes.iter().position(|node| Some(node.id) == leaders[0]);
-            if let Some(at) = at.filter(|_| leaders.iter().all(|leader| *leader == leaders[0])) {
+            if let Some(at) = at
+                && leaders.iter().all(|leader| *leader == leaders[0])
+                && (nodes[at].raft.metrics().borrow_watched().last_quorum_acked).is_some()
+            {
                 return at;
             }
             // Poll, because openraft can wait on only one node's metrics.
@@ -69,7 +73,6 @@ pub(crate) async fn write(nodes: &[Node], count: usize, written: &mut Vec<String
             }
             tries += 1;
             assert!(tries < 100, "no leader accepts the write");
-            // A new leader refuses writes until a quorum has responded.
             tokio::time::sleep(Duration::from_millis(tries * 5)).await;
         }
         written.push(string);
