@@ -86,6 +86,18 @@ impl MinRtt {
         self.recent = self.min;
     }
 
+    /// Keeps the minimum RTT from expiring while ProbeRTT is still draining the queue, because
+    /// every sample until then includes queuing delay. The draft lets the minimum expire, so its
+    /// estimate keeps rising after the bandwidth drops at a bottleneck with a deep queue.
+    ///
+    /// Test: `a16_adapts_to_bandwidth_drop_behind_deep_queue`.
+    pub(super) fn keep(&mut self, now: Time) {
+        let memory = self.interval().saturating_mul(MIN_RTT_FILTER_LEN);
+        if let Some(min) = &mut self.min {
+            min.at = min.at.max(now - memory);
+        }
+    }
+
     fn interval(&self) -> Duration {
         let min_rtt = self.min_rtt().unwrap_or_default();
         PROBE_RTT_INTERVAL.max(min_rtt.saturating_mul(PROBE_RTT_ROUNDS))

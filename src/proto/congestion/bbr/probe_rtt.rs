@@ -41,6 +41,11 @@ impl ProbeRtt {
         held_back.is_some_and(|range| range.contains(&prior_delivered))
     }
 
+    /// Returns whether too many bytes are still in flight to measure the minimum RTT.
+    pub(super) fn is_draining(&self) -> bool {
+        self.done_stamp.is_none()
+    }
+
     /// Marks rate samples as application-limited until the bytes now in flight are delivered
     /// (`MarkConnectionAppLimited`).
     fn mark(&mut self, rs: &Rs) {
