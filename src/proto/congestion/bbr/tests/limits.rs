@@ -55,7 +55,6 @@ fn one_percent_random_loss_costs_little_goodput() {
 }
 
 #[test]
-#[ignore = "runs in the full tier"]
 fn five_percent_random_loss_keeps_most_goodput() {
     for per_mille in cases([50, 20]) {
         let got = goodput(losing(default_path(), per_mille), Setup::new(1_200));
