@@ -180,8 +180,8 @@ pub struct Connection {
     phase: Phase,
     /// The number of ack-eliciting packets still to send after a probe timeout.
     probes_due: u8,
-    /// Whether one of those has been sent, and another is due.
-    has_probed: bool,
+    /// The size limit of the first of those, if it has been sent and another is due.
+    first_probe_size: Option<u16>,
     ending: Ending,
     #[serde(skip)]
     pending: Pending,
@@ -289,7 +289,7 @@ impl Connection {
             ids: Ids::new(&local, remote),
             phase: Phase::Opening,
             probes_due: 0,
-            has_probed: false,
+            first_probe_size: None,
             ending: Ending::default(),
             pending: Pending::default(),
             latest: now,

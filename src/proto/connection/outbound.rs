@@ -333,16 +333,17 @@ impl Connection {
     /// the oldest data in flight, new data, the FIN, or nothing (a PROBE).
     ///
     /// The reader waits for the oldest data, and a policer may pass only the first probe. A second
-    /// one of full size prefers new data. Over TCP, the kernel retransmits, so the packet is always a
-    /// PROBE. It is a single PROBE too if the data is probably still in a queue, or the silence is long.
+    /// one of the same size prefers new data. A smaller one repeats the oldest, because a lowered MTU
+    /// drops the first. Over TCP, the kernel retransmits, so the packet is always a PROBE. It is a
+    /// single PROBE too if the data is probably still in a queue, or the silence is long.
     ///
-    /// Test: `narrow_policer_does_not_stall_the_stream`.
+    /// Tests: `narrow_policer_does_not_stall_the_stream`, `mtu_drop_stalls_at_most_three_ptos`.
     #[inline(never)]
     fn build_timeout_probe(&mut self, now: Time, batch: &mut Batch) -> bool {
         let timeouts = self.recovery.pto_count();
         let floor = (self.mtu.floor_probe_size(timeouts)).filter(|_| self.probes_due == 1);
-        let size = floor.unwrap_or(self.mtu.timeout_probe_size(timeouts));
-        let size = usize::from(size.min(self.datagram_size()));
+        let limit = floor.unwrap_or(self.mtu.timeout_probe_size(timeouts));
+        let size = usize::from(limit.min(self.datagram_size()));
         let in_flight = self.buffers.sender.has_unacked();
         let unsent = self.buffers.sender.has_unsent_in_window();
         let built = if self.reach.routing.is_over_tcp() {
@@ -356,7 +357,7 @@ impl Connection {
         } else if self.recovery.is_path_full() {
             self.probes_due = 1;
             self.build_liveness(now, size, batch)
-        } else if unsent && (!in_flight || self.has_probed && floor.is_none()) {
+        } else if unsent && (!in_flight || self.first_probe_size == Some(limit)) {
             self.build_data(now, Plan::New, size, batch)
         } else if in_flight {
             self.build_data(now, Plan::TimeoutProbe, size, batch)
@@ -371,7 +372,7 @@ impl Connection {
             let is_small = batch.last().is_some_and(|it| it.len() <= DATAGRAM_FLOOR);
             let is_enough = is_small && !unsent && self.is_confirmed() && !self.may_need_repair();
             self.probes_due = if is_enough { 0 } else { self.probes_due - 1 };
-            self.has_probed = self.probes_due > 0;
+            self.first_probe_size = (self.probes_due > 0).then_some(limit);
         }
         built
     }

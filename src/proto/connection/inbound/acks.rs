@@ -129,7 +129,7 @@ impl Connection {
             self.requeue_lost(outcome);
         }
         if let Some(newest) = outcome.largest_newly_acked.take() {
-            (self.probes_due, self.has_probed) = (0, false);
+            (self.probes_due, self.first_probe_size) = (0, None);
             self.on_acked_sizes(newest, outcome.largest_size);
         }
         let is_waiting = match self.ending.is_released() {
