@@ -74,7 +74,7 @@ fn blackout(congestion: Congestion, cut: (bool, bool), offset: Duration) -> (Dur
 #[test]
 fn mtu_drop_stalls_at_most_three_ptos() {
     for congestion in algorithms() {
-        for offset in cases([0, 333, 1_710]) {
+        for offset in cases([333, 0, 1_710]) {
             let (stall, gap, timeout) = lower_mtu(congestion.clone(), ms(offset));
             println!("{congestion:?}: {stall:?}, {gap:?} at the reader, probe timeout {timeout:?}");
             assert!(stall <= 3 * timeout, "{stall:?}, probe timeout {timeout:?}");
