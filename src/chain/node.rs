@@ -18,6 +18,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use aqueduct_net::WeakListener;
 use aqueduct_net::tokio::Endpoint;
 use aqueduct_raft::internal::Schema;
 use tokio::sync::{mpsc, watch};
@@ -108,6 +109,7 @@ pub struct ChainNode<S: StateMachine> {
     stop: watch::Sender<Stop>,
     failure: watch::Receiver<Option<NodeError>>,
     supervisor: Option<JoinHandle<()>>,
+    listener: WeakListener,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -151,6 +153,7 @@ impl<S: StateMachine> ChainNode<S> {
         audit::check_replay(&mut replica, &mut storage, (config.id, config.accept_loss)).await?;
         storage.save_schema().await?;
         let listener = endpoint.listen()?;
+        let weak_listener = listener.downgrade();
         let (jobs, job_queue) = mpsc::channel(1);
         let peers = Peers::new(
             name.clone(),
@@ -177,6 +180,7 @@ impl<S: StateMachine> ChainNode<S> {
             stop,
             failure,
             supervisor: Some(tokio::spawn(supervisor)),
+            listener: weak_listener,
         })
     }
 
@@ -254,7 +258,11 @@ impl<S: StateMachine> ChainNode<S> {
         error.unwrap_or_else(|| NodeError::Panicked("the runtime has shut down".into()))
     }
 
-    /// Leaves the chain and closes the files.
+    /// Leaves the chain, and frees the address and the directory.
+    ///
+    /// An endpoint that you still hold keeps working, and so keeps the address. If a response is still
+    /// undelivered after a second, the socket stays open for it, and only a new aqueduct endpoint can
+    /// bind the address.
     ///
     /// # Errors
     /// The cause, if the node had stopped by itself.
@@ -266,6 +274,7 @@ impl<S: StateMachine> ChainNode<S> {
         if let Some(supervisor) = self.supervisor.take() {
             let _ = supervisor.await;
         }
+        self.listener.vacate().await;
         self.failure.borrow().clone().map_or(Ok(()), Err)
     }
 }

@@ -172,7 +172,8 @@ pub(super) fn guarded<T>(
 /// The state database.
 #[derive(Debug)]
 pub(super) struct Disk {
-    db: OpenDatabase,
+    /// It is `None` once the file is closed.
+    db: Option<OpenDatabase>,
     /// A second handle to the file, to sync it without blocking commits.
     file: Option<File>,
     pub(super) failure: DiskFailure,
@@ -205,7 +206,11 @@ impl Disk {
     fn new(db: Database, file: Option<File>) -> Self {
         let failure = DiskFailure::default();
         Disk {
-            db: OpenDatabase::new(db, "`state.redb`".into(), failure.clone()),
+            db: Some(OpenDatabase::new(
+                db,
+                "`state.redb`".into(),
+                failure.clone(),
+            )),
             file,
             failure,
             head: RefCell::default(),
@@ -262,7 +267,7 @@ impl Disk {
     }
 
     fn set_meta(&self, name: &str, value: &impl Serialize) -> Result<(), StoreError> {
-        let transaction = self.db.begin_write()?;
+        let transaction = self.db()?.begin_write()?;
         transaction
             .open_table(META)?
             .insert(name, encode(value)?.as_slice())?;
@@ -270,7 +275,7 @@ impl Disk {
     }
 
     fn create(&self, owner: &[u8], limits: &Limits) -> Result<(), StoreError> {
-        let transaction = self.db.begin_write()?;
+        let transaction = self.db()?.begin_write()?;
         {
             let mut meta = transaction.open_table(META)?;
             meta.insert(OWNER, owner)?;
@@ -302,7 +307,7 @@ impl Disk {
     }
 
     fn meta(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        let meta = match self.db.begin_read()?.open_table(META) {
+        let meta = match self.db()?.begin_read()?.open_table(META) {
             Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
             table => table?,
         };
@@ -352,7 +357,7 @@ impl Disk {
         engine: &Bytes,
         summary: Option<&Summary>,
     ) -> Result<(), StoreError> {
-        let mut transaction = self.db.begin_write()?;
+        let mut transaction = self.db()?.begin_write()?;
         match summary {
             Some(summary) => {
                 let summary = encode(&(applied.index, summary))?;
@@ -374,6 +379,19 @@ impl Disk {
         )
     }
 
+    pub(super) fn is_open(&self) -> bool {
+        self.db.is_some()
+    }
+
+    /// Closes the file. Every later operation fails.
+    pub(super) fn close(&mut self) {
+        (self.db, self.file) = (None, None);
+    }
+
+    fn db(&self) -> io::Result<&OpenDatabase> {
+        self.db.as_ref().ok_or_else(closed)
+    }
+
     /// Returns another handle to the file, unless this is a custom backend.
     pub(super) fn file(&self) -> io::Result<Option<File>> {
         self.file.as_ref().map(File::try_clone).transpose()
@@ -386,7 +404,8 @@ impl Disk {
         // Allow a factor of six, because redb rounds each value's size up to a power of two, and
         // grows the file by doubling.
         if metadata.is_some_and(|file| file.len() > 6 * live + SLACK_BYTES) {
-            match self.db.compact(redb::CompactionMode::Balanced) {
+            let db = self.db.as_mut().ok_or_else(closed)?;
+            match db.compact(redb::CompactionMode::Balanced) {
                 // Compaction fails while a backup reads the database. The next snapshot tries
                 // again.
                 Ok(_) | Err(redb::CompactionError::TransactionInProgress) => {}
@@ -398,7 +417,7 @@ impl Disk {
 
     /// Durably replaces the stored state.
     pub(super) fn replace(&self, state: &StateMachine) -> Result<(), StoreError> {
-        let transaction = self.db.begin_write()?;
+        let transaction = self.db()?.begin_write()?;
         transaction.delete_table(RECORDS)?;
         transaction.delete_table(LEASES)?;
         transaction.delete_table(SESSIONS)?;
@@ -430,7 +449,7 @@ impl Disk {
     /// Returns a view of the current state, which later commits do not affect.
     pub(super) fn copy(&self) -> Result<ReadView, StoreError> {
         Ok(ReadView {
-            transaction: self.db.begin_read()?,
+            transaction: self.db()?.begin_read()?,
             head: self.head.borrow().clone(),
             read: Cell::default(),
         })
@@ -580,6 +599,10 @@ fn save_changes(
         }
     }
     Ok(())
+}
+
+fn closed() -> io::Error {
+    io::Error::other("`state.redb` is closed")
 }
 
 fn damaged(what: &str) -> StoreError {

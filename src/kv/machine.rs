@@ -71,6 +71,8 @@ impl fmt::Display for Requests {
 #[derive(Clone)]
 pub struct KvStore {
     shared: Arc<Shared>,
+    /// Delays [`KvStore::close`]. A view has none.
+    _in_use: Option<watch::Receiver<()>>,
 }
 
 struct Shared {
@@ -79,9 +81,10 @@ struct Shared {
     disk: Mutex<Disk>,
     failure: DiskFailure,
     files: Arc<SnapshotDir>,
-    /// Publishes the index of the last applied entry. It is declared after `disk`, so that
-    /// subscribers see the channel close only after the file is closed.
+    /// Publishes the index of the last applied entry.
     applied: watch::Sender<u64>,
+    /// Has a receiver for each handle that may use the files.
+    users: watch::Sender<()>,
     watchers: Arc<Watchers>,
     /// Notified when the earliest lease or session deadline moves earlier.
     earlier_deadline: Notify,
@@ -176,10 +179,19 @@ impl Replicated for KvStore {
 
 /// Methods for the node that owns the store.
 impl KvStore {
-    /// Returns a future that completes once all clones are dropped and the file is closed.
-    pub(super) fn closed(&self) -> impl Future<Output = ()> + use<> {
-        let mut applied = self.shared.applied.subscribe();
-        async move { _ = applied.wait_for(|_| false).await }
+    /// Returns a handle for reading, which [`KvStore::close`] does not wait for.
+    pub(super) fn view(&self) -> Self {
+        KvStore {
+            shared: self.shared.clone(),
+            _in_use: None,
+        }
+    }
+
+    /// Closes the file once only views are left. Call it on a view.
+    pub(super) async fn close(self) {
+        self.shared.users.closed().await;
+        // A failure is reported through `disk_failure`.
+        let _ = tokio::task::spawn_blocking(move || self.shared.close()).await;
     }
 
     /// Sets the term in which this node is the leader (`None` if it is not), and returns the expiry

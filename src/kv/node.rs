@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aqueduct_net::tokio::Endpoint;
 use aqueduct_raft::internal::{
-    Failure, LocalConfig, LocalNode, Replicated, SnapshotInterval, retry_while_busy,
+    CLOSE_TIMEOUT, Failure, LocalConfig, LocalNode, Replicated, SnapshotInterval, retry_while_busy,
 };
 use aqueduct_raft::{OpenError, PeerHealth, PeerIdentity, RaftNet, RaftOf, RaftServer};
 use aqueduct_rpc::msg::{CodecError, Postcard, ServerConfig};
@@ -29,8 +29,6 @@ use super::{address_change, directory};
 
 /// After this time, `initialize` returns and continues in the background.
 const INITIALIZE_WAIT: Duration = Duration::from_secs(1);
-/// How long `shutdown` waits for the last tasks to release the files.
-const CLOSE_WAIT: Duration = Duration::from_secs(5);
 
 /// How long to wait for proposed expiries to be applied before checking the deadlines again.
 const EXPIRY_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -90,7 +88,9 @@ const EXPIRY_BATCH_DELAY: Duration = Duration::from_millis(50);
 pub struct KvNode {
     pub(crate) shared: Arc<NodeShared>,
     tasks: Mutex<JoinSet<()>>,
-    _server: RaftServer,
+    server: RaftServer,
+    /// The application's handle to the store, whose clones do not keep the file open.
+    view: KvStore,
 }
 
 impl KvNode {
@@ -134,7 +134,7 @@ impl KvNode {
 
     /// Returns the local state, which may be stale.
     pub fn store(&self) -> &KvStore {
-        &self.shared.store
+        &self.view
     }
 
     /// Returns the openraft handle.
@@ -186,22 +186,31 @@ impl KvNode {
         self.shared.local.hand_over().await
     }
 
-    /// Transfers leadership, stops the node and closes its files. Acknowledged writes are durable.
+    /// Transfers leadership, stops the node, and frees its address and its directory. Acknowledged
+    /// writes are durable.
+    ///
+    /// An endpoint that you still hold keeps working, and so keeps the address. If a response is still
+    /// undelivered after a second, the socket stays open for it, and only a new aqueduct endpoint can
+    /// bind the address. A clone of [`KvNode::store`] keeps its last state in memory.
     ///
     /// # Errors
-    /// [`NodeError::Raft`] if Raft or the disk has failed.
+    /// [`NodeError::Raft`] if Raft or the disk has failed, or the files are still open after a minute.
     ///
     /// # Cancel safety
     /// Cancelling drops the node without waiting for Raft.
-    pub async fn shutdown(mut self) -> Result<(), NodeError> {
+    pub async fn shutdown(self) -> Result<(), NodeError> {
+        let closed = tokio::time::timeout(CLOSE_TIMEOUT, self.close()).await;
+        closed.unwrap_or_else(|_| Err(raft("the files are still open")))
+    }
+
+    async fn close(mut self) -> Result<(), NodeError> {
         let mut closing = self.shared.local.shutdown().await;
         self.tasks().shutdown().await;
-        let store = self.shared.store.closed();
+        self.server.shutdown().await;
+        let store = self.view.clone();
         drop(self);
-        let _ = tokio::time::timeout(CLOSE_WAIT, closing.log_closed()).await;
-        // Wait only briefly for the store to close, because the application may still hold a clone
-        // of it.
-        let _ = tokio::time::timeout(CLOSE_WAIT / 5, store).await;
+        closing.log_closed().await;
+        store.close().await;
         match closing.into_failure() {
             Some(Failure::Failed(why)) => Err(raft(why)),
             Some(Failure::Refused(_)) | None => Ok(()),
@@ -288,15 +297,16 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         ..ServerConfig::default()
     };
     let service = KvService::new(Arc::clone(&shared), service);
-    let _server = shared.local.serve(listener, limits, service);
+    let server = shared.local.serve(listener, limits, service);
     tasks.spawn(stop_on_store_failure(Arc::clone(&shared)));
     tasks.spawn(expire_leases(Arc::clone(&shared)));
     tasks.spawn(address_change::run(Arc::clone(&shared), config.moved));
     let tasks = Mutex::new(tasks);
     Ok(KvNode {
+        view: shared.store.view(),
         shared,
         tasks,
-        _server,
+        server,
     })
 }
 

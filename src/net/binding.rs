@@ -10,6 +10,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use aqueduct_proto::config::{Config, EndpointConfig};
 use aqueduct_proto::endpoint;
 
+pub(super) use self::dropped::Parts;
+#[cfg(feature = "tokio")]
+pub(super) use self::dropped::{close_delivered, is_dropped};
 use crate::connect::no_address;
 use crate::error::{check_process, invalid};
 use crate::exit::drain_at_exit;
@@ -163,6 +166,10 @@ impl Binding {
         self.shards.iter().map(|bound| &bound.shard)
     }
 
+    pub(super) fn parts(&self) -> Parts {
+        parts(&self.shards)
+    }
+
     /// Starts admitting incoming connections to `backlog`.
     pub(super) fn listen(&self, backlog: &Arc<Backlog>) -> io::Result<()> {
         self.check_process()?;
@@ -221,7 +228,7 @@ fn prepare(endpoint: EndpointConfig, config: &Config) -> io::Result<Arc<Endpoint
     Ok(Arc::new(endpoint))
 }
 
-fn parts(shards: &[BoundShard]) -> dropped::Parts {
+fn parts(shards: &[BoundShard]) -> Parts {
     let parts = shards.iter().map(|it| (it.shard.clone(), it.udp.clone()));
     parts.collect()
 }

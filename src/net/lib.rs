@@ -29,6 +29,8 @@ pub mod sim;
 mod stream;
 #[cfg(feature = "tokio")]
 pub mod tokio;
+#[cfg(feature = "tokio")]
+mod weak;
 
 pub use close::{CloseError, Closed};
 pub use delivery::Delivered;
@@ -41,6 +43,9 @@ pub use runtime::check_handover_message;
 #[cfg(model)]
 pub use runtime::sys::model;
 pub use stream::Stream;
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use weak::{WeakListener, WeakStream};
 
 /// The runtime's clocks, for the other aqueduct crates.
 #[cfg(not(model))]

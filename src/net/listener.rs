@@ -12,14 +12,13 @@ use std::time::Duration;
 use aqueduct_proto::config::{Config, EndpointConfig};
 
 use super::Stream;
-use super::binding::{Binding, Start};
-use super::error::blocked_error;
+use super::binding::{Binding, Parts, Start};
+use super::error::{blocked_error, check_process};
 use crate::monitor::{Direction, Monitor};
-#[cfg(feature = "tokio")]
-use crate::runtime::Shard;
 #[cfg(feature = "_tasks")]
 use crate::runtime::WakerSlot;
-use crate::runtime::{self, Backlog, Limit, OwnedConnection};
+use crate::runtime::sys::{Mutex, lock};
+use crate::runtime::{self, Backlog, Limit, OwnedConnection, Shard};
 
 /// A server socket, like `std::net::TcpListener`. All its streams share one UDP socket.
 ///
@@ -69,12 +68,14 @@ use crate::runtime::{self, Backlog, Limit, OwnedConnection};
 /// shard, or 256. Beyond that, a listener's socket is closed once its streams are dropped and their
 /// data is acknowledged. Peers that have not closed yet can then read, but no longer write.
 pub struct Listener {
-    listening: Arc<Listening>,
+    pub(super) listening: Arc<Listening>,
 }
 
 /// The state that all handles of a listener share.
-struct Listening {
-    binding: Arc<Binding>,
+pub(super) struct Listening {
+    /// Keeps the address bound. It is `None` once the listener is closed.
+    binding: Mutex<Option<Arc<Binding>>>,
+    parts: Parts,
     backlog: Arc<Backlog>,
     /// The configuration of accepted streams.
     config: Arc<Config>,
@@ -138,7 +139,8 @@ impl Listener {
         binding.listen(&backlog)?;
         Ok(Listener {
             listening: Arc::new(Listening {
-                binding,
+                parts: binding.parts(),
+                binding: Mutex::new(Some(binding)),
                 backlog,
                 config,
                 linger,
@@ -152,21 +154,19 @@ impl Listener {
     /// `WouldBlock` in non-blocking mode if there is none, or an error if the event loop has
     /// stopped. A peer cannot cause an error.
     pub fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
-        let Listening {
-            binding, backlog, ..
-        } = &*self.listening;
-        binding.check_process()?;
+        let (listening, backlog) = (&*self.listening, &self.listening.backlog);
+        listening.check_process()?;
         // A thread can drive only one event loop, so the accepting thread drives none if the
         // listener has several shards.
-        let sole_shard = match &binding.shards[..] {
-            [sole_shard] => Some(&sole_shard.shard),
+        let sole_shard = match &listening.parts[..] {
+            [(sole_shard, _)] => Some(sole_shard),
             _ => None,
         };
         let (owner, was_full) = backlog
             .accept(sole_shard, Limit::Never)
-            .map_err(|blocked| blocked_error(binding.local(), blocked))?;
+            .map_err(|blocked| blocked_error(listening.local(), blocked))?;
         if was_full {
-            binding.shards().for_each(|shard| shard.resume(backlog));
+            listening.shards().for_each(|shard| shard.resume(backlog));
         }
         Ok(self.accepted(owner))
     }
@@ -184,15 +184,13 @@ impl Listener {
         slot: &WakerSlot,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<(Stream, SocketAddr)>> {
-        let Listening {
-            binding, backlog, ..
-        } = &*self.listening;
-        binding.check_process()?;
-        binding.shards().for_each(|shard| shard.expect_tasks());
+        let (listening, backlog) = (&*self.listening, &self.listening.backlog);
+        listening.check_process()?;
+        listening.shards().for_each(|shard| shard.expect_tasks());
         let (owner, was_full) = ready!(backlog.poll_accept(slot, cx))
-            .map_err(|blocked| blocked_error(binding.local(), blocked))?;
+            .map_err(|blocked| blocked_error(listening.local(), blocked))?;
         if was_full {
-            binding.shards().for_each(|shard| shard.resume(backlog));
+            listening.shards().for_each(|shard| shard.resume(backlog));
         }
         Poll::Ready(Ok(self.accepted(owner)))
     }
@@ -200,7 +198,7 @@ impl Listener {
     /// Returns the accept queue, for a caller that registers its own waker.
     #[cfg(all(feature = "mio", target_os = "linux"))]
     pub(super) fn backlog_for_task(&self) -> Arc<Backlog> {
-        let shards = self.listening.binding.shards();
+        let shards = self.listening.shards();
         shards.for_each(|shard| shard.expect_tasks());
         self.listening.backlog.clone()
     }
@@ -213,7 +211,7 @@ impl Listener {
 
     #[cfg(feature = "tokio")]
     pub(super) fn shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
-        self.listening.binding.shards()
+        self.listening.shards()
     }
 
     /// Returns an endless iterator over incoming connections.
@@ -223,7 +221,7 @@ impl Listener {
 
     /// Returns a monitor of the connections that have come in at this address.
     pub fn monitor(&self) -> Monitor {
-        Monitor::new(self.listening.binding.shards(), &[Direction::Incoming])
+        Monitor::new(self.listening.shards(), &[Direction::Incoming])
     }
 
     /// Returns the local address.
@@ -231,7 +229,7 @@ impl Listener {
     /// # Errors
     /// Never fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.listening.binding.local())
+        Ok(self.listening.local())
     }
 
     /// Creates another handle to the same listener.
@@ -258,8 +256,8 @@ impl Listener {
     /// # Errors
     /// If the system rejects the value.
     pub fn set_ttl(&self, ttl: u32) -> io::Result<()> {
-        let mut shards = self.listening.binding.shards.iter();
-        shards.try_for_each(|bound| bound.udp.set_ttl(ttl))
+        let mut shards = self.listening.parts.iter();
+        shards.try_for_each(|(_, udp)| udp.set_ttl(ttl))
     }
 
     /// Returns the IP time-to-live (IPv6 hop limit).
@@ -267,7 +265,7 @@ impl Listener {
     /// # Errors
     /// If the system cannot read the option.
     pub fn ttl(&self) -> io::Result<u32> {
-        self.listening.binding.shards[0].udp.ttl()
+        self.listening.parts[0].1.ttl()
     }
 
     /// Always returns `None`, because a peer's error never affects the listener.
@@ -279,9 +277,42 @@ impl Listener {
     }
 }
 
+impl Listening {
+    pub(super) fn shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
+        self.parts.iter().map(|(shard, _)| shard)
+    }
+
+    fn local(&self) -> SocketAddr {
+        self.parts[0].1.local
+    }
+
+    fn check_process(&self) -> io::Result<()> {
+        check_process(&self.parts[0].0, self.local())
+    }
+
+    fn unbind(&self) {
+        // The lock is held until the end, so that a concurrent call does not return earlier.
+        let mut slot = lock(&self.binding);
+        if let Some(binding) = slot.take() {
+            binding.unlisten(&self.backlog);
+        }
+    }
+
+    /// Does what a drop would do, and fails every current and later `accept`.
+    #[cfg(feature = "tokio")]
+    pub(super) fn close(&self) {
+        if self.check_process().is_ok() {
+            self.unbind();
+            self.backlog.end();
+            // A thread in `accept` may be waiting in the event loop.
+            self.shards().for_each(|it| it.context.mailbox.wake());
+        }
+    }
+}
+
 impl Drop for Listening {
     fn drop(&mut self) {
-        self.binding.unlisten(&self.backlog);
+        self.unbind();
     }
 }
 
@@ -294,7 +325,7 @@ impl fmt::Debug for Listening {
 impl fmt::Debug for Listener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Listener")
-            .field("local", &self.listening.binding.local())
+            .field("local", &self.listening.local())
             .finish_non_exhaustive()
     }
 }
@@ -356,8 +387,8 @@ mod tests {
         let acceptor = listener.try_clone().unwrap();
         let accepting = thread::spawn(move || acceptor.accept());
 
-        listener.listening.binding.shards[0]
-            .shard
+        listener.listening.parts[0]
+            .0
             .context
             .mailbox
             .send(Command::Panic);
@@ -372,12 +403,7 @@ mod tests {
                 ErrorKind::NotConnected
             );
         }
-        assert!(
-            listener.listening.binding.shards[0]
-                .shard
-                .context
-                .has_ended()
-        );
+        assert!(listener.listening.parts[0].0.context.has_ended());
     }
 
     #[test]
@@ -385,7 +411,7 @@ mod tests {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
         let _client = Stream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut server, _) = listener.accept().unwrap();
-        let shard = listener.listening.binding.shards[0].shard.clone();
+        let shard = listener.listening.parts[0].0.clone();
         let reading = thread::spawn(move || server.read(&mut [0; 8]));
         // The panic occurs in whichever thread drives the loop: the reader or the background
         // thread.
@@ -401,7 +427,7 @@ mod tests {
         use aqueduct_proto::config::BusyPoll;
 
         let listener = Listener::bind("127.0.0.1:0").unwrap();
-        let shard = listener.listening.binding.shards[0].shard.clone();
+        let shard = listener.listening.parts[0].0.clone();
         let sleep = |time| {
             let mutex = std::sync::Mutex::new(());
             let guard = mutex.lock().unwrap();

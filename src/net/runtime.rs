@@ -33,6 +33,8 @@ mod udp;
 mod wait;
 mod waiters;
 
+#[cfg(feature = "tokio")]
+pub(crate) use connection::SharedConnection;
 #[cfg(feature = "_tasks")]
 pub(crate) use connection::observer::{Observer, Occasion};
 pub(crate) use connection::{ConnectionState, Side, Udp};

@@ -17,8 +17,8 @@ pub use crate::leader_mode::{
     CommittedLeaderId, LeaderId, LogId, Membership, StoredMembership, check_applied, log_id,
 };
 pub use crate::local::{
-    BasicTypes, Closing, Failure, Leadership, LocalConfig, LocalNode, MemberState, Members,
-    Problem, Proposal, SnapshotInterval, StartError, Term, Unserved,
+    BasicTypes, CLOSE_TIMEOUT, Closing, Failure, Leadership, LocalConfig, LocalNode, MemberState,
+    Members, Problem, Proposal, SnapshotInterval, StartError, Term, Unserved,
 };
 pub use crate::monitor::{Monitor, since_quorum};
 pub use crate::net::{Contact, Errand, Link};

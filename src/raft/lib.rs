@@ -46,6 +46,7 @@ mod admission;
 mod applied;
 mod audit;
 mod backup;
+mod dialer;
 mod directory;
 mod durable;
 mod elections;

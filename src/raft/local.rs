@@ -26,7 +26,7 @@ pub use self::problems::Problem;
 pub use self::proposal::Proposal;
 pub use self::purge::SnapshotInterval;
 pub use self::start::{LocalConfig, StartError};
-pub use self::stop::{Closing, Failure};
+pub use self::stop::{CLOSE_TIMEOUT, Closing, Failure};
 pub use self::term::Term;
 pub use self::unserved::{Leader, Unserved};
 use crate::durable::DiskFailure;

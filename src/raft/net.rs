@@ -42,6 +42,7 @@ pub use self::link::{Errand, Link};
 use self::peer::Peer;
 use self::quorum::Quorum;
 use self::shared_settings::service;
+use super::dialer::Dialer;
 use super::durable::DiskFailure;
 use super::gate::{Gate, IDENTIFY_FEATURE};
 use super::identify::Identifier;
@@ -55,6 +56,7 @@ use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_proto::crypto::PeerKey;
 use aqueduct_rpc::internal::TaskClock;
+use aqueduct_rpc::msg::tokio::{RpcServer, Service};
 use aqueduct_rpc::msg::{
     ClientConfig, Codec, CodecError, Hello, NAME_BYTES_MAX, Postcard, ServerConfig,
 };
@@ -236,7 +238,7 @@ impl<C: NetTypes> RaftNetBuilder<C> {
             quorum: Mutex::new(None),
             peers: Mutex::new(BTreeMap::new()),
             clock,
-            endpoint: self.endpoint,
+            dialer: Arc::new(Dialer::new(self.endpoint)),
             me: self.me,
             id,
             settings: self.settings,
@@ -348,7 +350,7 @@ pub struct RaftNet<C: NetTypes> {
 }
 
 pub(super) struct Shared<C: NetTypes> {
-    endpoint: Endpoint,
+    dialer: Arc<Dialer>,
     pub(super) me: PeerIdentity,
     id: C::NodeId,
     pub(super) settings: Settings,
@@ -427,7 +429,7 @@ impl<C: NetTypes> RaftNet<C> {
         self.shared.hello()
     }
 
-    /// Returns a [`Service`](aqueduct_rpc::msg::tokio::Service) that handles requests for this
+    /// Returns a [`Service`] that handles requests for this
     /// node's Raft, and starts monitoring its quorum.
     ///
     /// It handles the methods for which [`RaftService::handles`] is true, so it can share a server
@@ -462,17 +464,33 @@ impl<C: NetTypes> RaftNet<C> {
         )
     }
 
-    /// Serves Raft requests on a listener until the returned server is dropped.
+    /// Serves Raft requests on a listener until the returned server is shut down or dropped.
     ///
     /// # Panics
     /// If called outside a tokio runtime.
     pub fn serve(&self, listener: Listener, raft: RaftOf<C>) -> RaftServer {
-        RaftServer::start(
-            listener,
-            self.hello(),
-            self.server_config(),
-            self.service(raft),
-        )
+        self.serve_with(listener, self.server_config(), self.service(raft))
+    }
+
+    pub(crate) fn serve_with(
+        &self,
+        listener: Listener,
+        config: ServerConfig,
+        service: impl Service,
+    ) -> RaftServer {
+        let server = RpcServer::with_service(self.hello(), config, service);
+        RaftServer::start(listener, server, self.shared.dialer.clone())
+    }
+
+    /// Resets the connections that this network has opened, and drops its endpoint, for all clones.
+    ///
+    /// [`RaftServer::shutdown`] includes this. Call it yourself for each further group, or before you
+    /// shut down a server of your own.
+    ///
+    /// # Cancel safety
+    /// No new connection is opened afterwards. Call it again to reset the others.
+    pub async fn shutdown(&self) {
+        self.shared.dialer.shutdown().await;
     }
 
     pub(crate) fn server_config(&self) -> ServerConfig {
@@ -597,7 +615,7 @@ impl<C: NetTypes> Shared<C> {
             ..self.hello()
         };
         Target {
-            endpoint: self.endpoint.clone(),
+            dialer: self.dialer.clone(),
             addr: addr.to_owned(),
             hello,
             config: ClientConfig {

@@ -363,8 +363,8 @@ impl<S: StateMachine> RaftNode<S> {
         failure.unwrap_or(NodeError::ShutDown)
     }
 
-    /// Transfers leadership, stops the node and closes its files. It waits up to a minute for the disk,
-    /// and for the futures of pending requests to be polled or dropped.
+    /// Transfers leadership, stops the node, and frees its address and its directory. It waits up to a
+    /// minute for the disk, and for the futures of pending requests to be polled or dropped.
     ///
     /// Requests that are in progress may end with [`RequestError::Unknown`].
     ///

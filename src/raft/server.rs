@@ -3,25 +3,25 @@
 mod follower;
 mod group;
 mod receive;
+mod running;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use aqueduct_net::tokio::Listener;
-use aqueduct_rpc::internal::{decode_accepted, reserve_for_nodes};
-use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
-use aqueduct_rpc::msg::{Codec, Hello, Postcard, RpcError, ServerConfig, Status, code};
+use aqueduct_rpc::internal::decode_accepted;
+use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, Service};
+use aqueduct_rpc::msg::{Codec, Hello, Postcard, RpcError, Status, code};
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::type_config::alias::LogIdOf;
 use openraft::vote::RaftLeaderId;
 use serde::de::DeserializeOwned;
-use tokio::task::JoinHandle;
 
 pub(crate) use self::follower::Follower;
 use self::group::{Group, Protection};
+pub use self::running::RaftServer;
 use super::admission::IdentityRecord;
 use super::elections::handle_pre_vote;
 use super::history::EncodedId;
@@ -383,34 +383,4 @@ impl<C: NetTypes> fmt::Debug for RaftService<C> {
 /// Converts an error from a Raft that has stopped.
 fn fatal(error: impl std::error::Error) -> Fault {
     Fault::new(FaultKind::Fatal, error)
-}
-
-/// A handle to a running Raft server. Dropping it closes the accepted connections.
-#[derive(Debug)]
-pub struct RaftServer {
-    task: JoinHandle<()>,
-}
-
-impl RaftServer {
-    pub(crate) fn start(
-        listener: Listener,
-        hello: Hello,
-        config: ServerConfig,
-        service: impl Service,
-    ) -> Self {
-        let mut server = RpcServer::with_service(hello, config, service);
-        reserve_for_nodes(&mut server);
-        let task = tokio::spawn(async move {
-            if let Err(error) = server.serve(&listener).await {
-                tracing::warn!(%error, "the Raft server stopped accepting connections");
-            }
-        });
-        RaftServer { task }
-    }
-}
-
-impl Drop for RaftServer {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
 }

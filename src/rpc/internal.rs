@@ -11,4 +11,4 @@ pub use crate::msg::frame::{Frame, HEAD_BYTES, Kind, Parser};
 pub use crate::msg::frame_error::FrameError;
 pub use crate::msg::tokio::window::{CallSlot, CallWindow, connection_class, size_class};
 pub use crate::task_clock::TaskClock;
-pub use nodes::{has_queued_body, reserve_for_nodes};
+pub use nodes::{adopt_listener, has_queued_body, reserve_for_nodes};

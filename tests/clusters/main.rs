@@ -6,6 +6,7 @@ mod directories;
 mod kv;
 mod open_loop;
 mod raft;
+mod shutdown;
 mod solo;
 mod unreadable;
 

@@ -84,10 +84,12 @@ impl KvStore {
             disk: Mutex::new(disk),
             files,
             applied,
+            users: watch::Sender::new(()),
             watchers: Arc::default(),
             earlier_deadline: Notify::new(),
         });
-        Ok(KvStore { shared })
+        let _in_use = Some(shared.users.subscribe());
+        Ok(KvStore { shared, _in_use })
     }
 }
 

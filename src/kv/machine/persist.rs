@@ -60,17 +60,25 @@ impl Shared {
         self.disk().compact_if_sparse(bytes)?;
         Ok(applied)
     }
+
+    /// Saves the state and closes its file, unless that is closed already.
+    pub(super) fn close(&self) {
+        let mut disk = self.disk();
+        // Do not save after a panic, which may have left an entry half applied. Skipping the save
+        // loses nothing, because the log has every entry.
+        if disk.is_open()
+            && !self.state.is_poisoned()
+            && let Err(error) = self.flush(&disk, true)
+        {
+            self.failure.set(error);
+        }
+        disk.close();
+    }
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        // Do not save after a panic, which may have left an entry half applied. Skipping the save
-        // loses nothing, because the log has every entry.
-        if !self.state.is_poisoned()
-            && let Err(error) = self.flush(&self.disk(), true)
-        {
-            self.failure.set(error);
-        }
+        self.close();
     }
 }
 
@@ -90,8 +98,14 @@ impl KvStore {
             drop(out);
             Ok(unfinished)
         };
-        let shared = self.shared.clone();
-        let exported = tokio::task::spawn_blocking(move || shared.guarded(export)).await;
+        let store = self.clone();
+        let exporting = move || {
+            let exported = store.shared.guarded(export);
+            // The whole handle must move here, so that the store stays open until now.
+            drop(store);
+            exported
+        };
+        let exported = tokio::task::spawn_blocking(exporting).await;
         exported
             .map_err(io::Error::other)
             .flatten()

@@ -112,6 +112,12 @@ impl Listener {
         self.inner.try_clone()
     }
 
+    /// Returns a handle that keeps nothing open, for the other aqueduct crates.
+    #[doc(hidden)]
+    pub fn downgrade(&self) -> crate::WeakListener {
+        crate::WeakListener::new(&self.inner)
+    }
+
     /// Waits for an incoming connection.
     ///
     /// # Errors

@@ -123,7 +123,7 @@ impl<C: BasicTypes> LocalNode<C> {
         limits: ServerConfig,
         service: impl Service,
     ) -> RaftServer {
-        RaftServer::start(listener, self.net.hello(), limits, service)
+        self.net.serve_with(listener, limits, service)
     }
 
     /// Creates a cluster of the voters with these addresses, as [`RaftNet::initialize`] does. The future

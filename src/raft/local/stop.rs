@@ -12,6 +12,9 @@ use super::{BasicTypes, LocalNode, Unserved};
 use crate::durable::DiskFailure;
 use crate::refusal::Refusal;
 
+/// How long a shutdown waits for the disk, and for a snapshot that is being written.
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The reason why a node has stopped by itself.
 #[derive(Debug)]
 pub enum Failure {

@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use aqueduct_net::tokio::{Endpoint, Stream};
 use aqueduct_proto::time::Time;
 use aqueduct_rpc::internal::{Backoff, Names, TaskClock};
 use aqueduct_rpc::msg::tokio::RpcClient;
@@ -22,6 +21,7 @@ use super::failure::{Failure, FailureHandling, FailureTracker};
 use super::outage::Outage;
 use super::shared_settings::difference;
 use super::{BACKOFF_MIN, lock, schema};
+use crate::dialer::{Dialer, Port};
 use crate::identify::{ConnectError, Identifier};
 use crate::keys::NodeKeys;
 use crate::settings::Program;
@@ -38,7 +38,7 @@ pub(crate) const LINK_CALLS_MAX: usize = 240;
 /// The peer's address, and the settings for connecting to it.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
-    pub(super) endpoint: Endpoint,
+    pub(super) dialer: Arc<Dialer>,
     pub(super) addr: String,
     pub(super) hello: Hello,
     pub(super) keys: NodeKeys,
@@ -59,15 +59,7 @@ impl Target {
     /// Connects from a new port. This never fails, because a firewall may admit only the nodes' own
     /// ports, and its refusal must not end the handshakes that use those.
     async fn connect_from_new_port(self, to: Arc<[SocketAddr]>) -> Result<RpcClient, String> {
-        let connect = async {
-            let mut local = self.endpoint.local_addr().map_err(|it| it.to_string())?;
-            local.set_port(0);
-            let builder = Endpoint::builder().config(self.endpoint.config().clone());
-            let bound = Endpoint::bind_with(local, builder).await;
-            let endpoint = bound.map_err(|error| error.to_string())?;
-            Target { endpoint, ..self }.connect(to).await
-        };
-        match connect.await {
+        match self.connect(to, Port::New).await {
             Ok(client) => Ok(client),
             Err(why) => {
                 tracing::debug!(%why, "cannot connect to a Raft peer from a new port");
@@ -76,14 +68,9 @@ impl Target {
         }
     }
 
-    async fn connect(self, to: Arc<[SocketAddr]>) -> Result<RpcClient, String> {
+    async fn connect(self, to: Arc<[SocketAddr]>, port: Port) -> Result<RpcClient, String> {
         let hello = self.hello.clone();
-        let local = self.endpoint.local_addr().map_err(|it| it.to_string())?;
-        // Members may be on different IP versions, and then need a socket of the peer's version.
-        let stream = match to.iter().any(|it| can_send(local, *it)) {
-            true => self.endpoint.connect(&to[..]).await,
-            false => Stream::connect_with(&to[..], self.endpoint.config()).await,
-        };
+        let stream = self.dialer.connect(&to, port).await;
         let stream = stream.map_err(|error| RpcError::NotSent(error.to_string()).to_string())?;
         let client = RpcClient::over(stream, hello, self.config).await;
         let client = client.map_err(|error| error.to_string())?;
@@ -145,7 +132,7 @@ impl Target {
         let mut later = VecDeque::new();
         // The first handshake is never aborted, in case the peer is too distant or too busy to
         // complete the later ones in time.
-        handshakes.spawn(self.clone().connect(to.clone()));
+        handshakes.spawn(self.clone().connect(to.clone(), Port::Own));
         let mut delays = tokio::time::interval(self.backoff_max * 2);
         // If this process was suspended, read the pending responses before starting more
         // handshakes.
@@ -169,18 +156,12 @@ impl Target {
                         new_port_at = now + NEW_PORT_INTERVAL;
                         handshakes.spawn(target.connect_from_new_port(to))
                     } else {
-                        handshakes.spawn(target.connect(to))
+                        handshakes.spawn(target.connect(to, Port::Own))
                     });
                 }
             }
         }
     }
-}
-
-/// Returns whether a socket at `local` can send to `to`. Only the IPv6 wildcard serves both versions.
-fn can_send(local: SocketAddr, to: SocketAddr) -> bool {
-    local.ip().to_canonical().is_ipv4() == to.ip().to_canonical().is_ipv4()
-        || (local.is_ipv6() && local.ip().is_unspecified())
 }
 
 #[derive(Clone, Debug)]

@@ -11,6 +11,7 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_net::WeakListener;
 use aqueduct_net::tokio::Endpoint;
 use aqueduct_rpc::msg::ServerConfig;
 use tokio::task::JoinSet;
@@ -27,7 +28,7 @@ use super::runtime::{Boxed, NodeRuntime};
 use super::service::{HANDLERS_MAX, NodeService};
 use super::store::Types;
 use super::window::Window;
-use crate::local::{LocalConfig, LocalNode, SnapshotInterval};
+use crate::local::{CLOSE_TIMEOUT, LocalConfig, LocalNode, SnapshotInterval};
 use crate::log::RedbLog;
 use crate::machine::Versions;
 use crate::net::{LINK_CALLS_MAX, RaftNet};
@@ -37,18 +38,17 @@ use crate::sessions::ClientSession;
 
 /// How long connections may take to close before they are reset.
 const LINGER: Duration = Duration::from_millis(100);
-/// How long a shutdown waits for the disk, and for a snapshot that is being written.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node whose commands and responses are encoded. Dropping it stops Raft.
 pub(super) struct Running {
     config: NodeConfig,
     endpoint: Endpoint,
+    listener: WeakListener,
     leading: Arc<Leading>,
     session: ClientSession,
     /// Bounds the writes that this node forwards, so that none waits at the leader for long.
     forwarding: Window,
-    _server: RaftServer,
+    server: RaftServer,
     _tasks: JoinSet<()>,
     runtime: Arc<NodeRuntime>,
 }
@@ -127,6 +127,7 @@ impl Running {
             ..net.server_config()
         };
         let service = NodeService::new(leading.clone());
+        let weak_listener = listener.downgrade();
         let server = leading.local.serve(listener, limits, service);
         let founder = config.members.keys().next().copied().unwrap_or(id);
         if founder == id {
@@ -142,9 +143,10 @@ impl Running {
             forwarding: Window::new(LINK_CALLS_MAX, config.timeout),
             config,
             endpoint,
+            listener: weak_listener,
             leading,
             session: ClientSession::default(),
-            _server: server,
+            server,
             _tasks: tasks,
             runtime,
         })
@@ -167,9 +169,12 @@ impl Running {
             // A state machine that has failed reports that below.
             let _ = self.leading.store.seal().await;
             let mismatch = self.leading.store.mismatch();
+            self.server.shutdown().await;
+            let listener = self.listener.clone();
             drop(self);
             closing.log_closed().await;
             endpoint.close(LINGER).await;
+            listener.vacate().await;
             mismatch
                 .or(closing.into_failure().map(NodeError::of))
                 .map_or(Ok(()), Err)

@@ -289,3 +289,16 @@ fn r10_partially_connected_leader_is_replaced() {
         old.wait_for_strings(&strings).await;
     });
 }
+
+#[test]
+fn shutdown_frees_the_address_although_the_network_is_still_held() {
+    block_on(async {
+        let nodes = cluster(3, &Cuts::default()).await;
+        write(&nodes, 3, &mut Vec::new()).await;
+        for node in &nodes {
+            node.raft.shutdown().await.unwrap();
+            node.server.shutdown().await;
+            std::net::UdpSocket::bind(node.addr).unwrap();
+        }
+    });
+}

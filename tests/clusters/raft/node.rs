@@ -175,7 +175,7 @@ pub(crate) struct Node {
     pub(crate) machine: Machine,
     pub(crate) net: RaftNet<Types>,
     pub(crate) raft: Raft<Types, Machine>,
-    _server: RaftServer,
+    pub(crate) server: RaftServer,
     /// The election task, which is aborted when the node is dropped.
     _elections: JoinSet<()>,
 }
@@ -242,7 +242,7 @@ impl Node {
             machine,
             net,
             raft,
-            _server: server,
+            server,
             _elections: election_task,
         }
     }

@@ -60,6 +60,18 @@ impl Shard {
         self.any_connection(is_unacked) || self.lock().sockets.has_queued_packets()
     }
 
+    /// Whether a peer has yet to acknowledge written data.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn has_unacked_data(&self) -> bool {
+        self.any_connection(|conn| {
+            let info = conn.inspect(|it| {
+                let now = it.now(clock::now());
+                it.connection().info(now)
+            });
+            info.bytes_acked < info.bytes_written
+        })
+    }
+
     /// Makes the loop call `notify` once this shard, whose owner was dropped, has no streams and
     /// nothing to deliver.
     pub(crate) fn notify_when_expendable(&self, notify: fn()) {

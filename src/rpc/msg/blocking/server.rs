@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aqueduct_net::{Listener, Stream};
+use aqueduct_net::{Listener, Stream, WeakListener};
 use bytes::Bytes;
 
 use super::eager_task;
@@ -114,13 +114,17 @@ impl RpcServer {
         self
     }
 
-    /// Accepts and serves connections until the listener fails.
+    /// Accepts and serves connections until [`RpcServer::shutdown`], or until the listener fails.
     ///
     /// # Errors
     /// The error of `accept`.
     pub fn serve(&self, listener: &Listener) -> io::Result<()> {
+        self.inner.adopt(WeakListener::new(listener));
         loop {
-            let (stream, _) = listener.accept()?;
+            let stream = match listener.accept() {
+                Ok((stream, _)) => stream,
+                Err(error) => return self.inner.end_of_serving(error),
+            };
             // Keep accepting after the connection limit is reached or a thread fails to start.
             if let Err(error) = self.serve_stream(stream) {
                 tracing::warn!(%error, "rejected an RPC connection");
@@ -131,8 +135,8 @@ impl RpcServer {
     /// Starts serving an accepted stream, and returns immediately.
     ///
     /// # Errors
-    /// If the [`ServerConfig::connections`] limit is reached or a thread cannot be spawned. The
-    /// stream is then closed.
+    /// If the [`ServerConfig::connections`] limit is reached, a thread cannot be spawned, or the server
+    /// has shut down. The stream is then closed.
     pub fn serve_stream(&self, stream: Stream) -> io::Result<()> {
         let stream = aqueduct_net::tokio::Stream::from_std(stream)?;
         let runtime = self.runtime.get_or_start()?;
@@ -153,6 +157,18 @@ impl RpcServer {
         self.runtime
             .get()
             .is_none_or(|runtime| runtime.block_on(idle).is_ok())
+    }
+
+    /// Closes the connections and every listener that was passed to [`RpcServer::serve`], and cancels
+    /// the handlers. To let running calls finish, first call [`RpcServer::go_away`] and
+    /// [`RpcServer::wait_idle`].
+    ///
+    /// It waits up to a second for the clients to close. The listeners' addresses are then free,
+    /// unless you still hold an endpoint or another stream there. If a response is still undelivered,
+    /// its socket stays open for it, so that only a new aqueduct listener or endpoint can bind that
+    /// address.
+    pub fn shutdown(&self) {
+        park_until_ready(self.inner.shutdown());
     }
 
     /// Returns the number of open connections.

@@ -8,9 +8,11 @@ use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use aqueduct_net::WeakListener;
 use aqueduct_net::tokio::{Listener, Stream};
 use aqueduct_proto::time::Time;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
@@ -55,6 +57,9 @@ struct Connections {
     count: u64,
     /// The reason for refusing new connections, once the server is shutting down.
     refusal: Option<String>,
+    /// The listeners that `serve` was called with.
+    listeners: Vec<WeakListener>,
+    has_shut_down: bool,
 }
 
 impl RpcServer {
@@ -155,7 +160,26 @@ impl RpcServer {
         self.reserved = connections;
     }
 
-    /// Accepts and serves connections until the listener fails.
+    /// Makes [`RpcServer::shutdown`] close this listener. If that has run already, closes it now.
+    pub(crate) fn adopt(&self, listener: WeakListener) {
+        let mut connections = self.lock();
+        if connections.has_shut_down {
+            drop(connections);
+            return listener.close();
+        }
+        (connections.listeners).retain(|it| *it != listener && !it.is_gone());
+        connections.listeners.push(listener);
+    }
+
+    /// Returns the result of `serve` after `accept` has failed.
+    pub(in crate::msg) fn end_of_serving(&self, error: io::Error) -> io::Result<()> {
+        match self.lock().has_shut_down {
+            true => Ok(()),
+            false => Err(error),
+        }
+    }
+
+    /// Accepts and serves connections until [`RpcServer::shutdown`], or until the listener fails.
     ///
     /// # Errors
     /// The error of `accept`.
@@ -166,8 +190,12 @@ impl RpcServer {
     /// # Cancel safety
     /// Cancelling stops accepting. Existing connections are still served.
     pub async fn serve(&self, listener: &Listener) -> io::Result<()> {
+        self.adopt(listener.downgrade());
         loop {
-            let (stream, _) = listener.accept().await?;
+            let stream = match listener.accept().await {
+                Ok((stream, _)) => stream,
+                Err(error) => return self.end_of_serving(error),
+            };
             // Keep accepting after the connection limit is reached.
             if let Err(error) = self.serve_stream(stream) {
                 tracing::warn!(%error, "rejected an RPC connection");
@@ -178,7 +206,8 @@ impl RpcServer {
     /// Starts serving an accepted stream, and returns immediately.
     ///
     /// # Errors
-    /// If the [`ServerConfig::connections`] limit is reached. The stream is then closed.
+    /// If the [`ServerConfig::connections`] limit is reached, or the server has shut down. The stream
+    /// is then closed.
     ///
     /// # Panics
     /// If called outside a tokio runtime, or in one without timers enabled.
@@ -238,6 +267,9 @@ impl RpcServer {
     ) -> io::Result<()> {
         let key = transport.as_ref().and_then(aqueduct_net::Stream::peer_key);
         let mut connections = self.lock();
+        if connections.has_shut_down {
+            return Err(io::Error::other("the server has shut down"));
+        }
         let existing = Arc::strong_count(&self.counter) - 1;
         if existing >= self.config.connections + self.reserved {
             return Err(io::Error::other("too many connections"));
@@ -308,6 +340,39 @@ impl RpcServer {
         }
     }
 
+    /// Closes the connections and every listener that was passed to [`RpcServer::serve`], and cancels
+    /// the handlers. To let running calls finish, first call [`RpcServer::go_away`] and
+    /// [`RpcServer::idle`].
+    ///
+    /// It waits up to a second for the clients to close. The listeners' addresses are then free,
+    /// unless you still hold an endpoint or another stream there. If a response is still undelivered,
+    /// its socket stays open for it, so that only a new aqueduct listener or endpoint can bind that
+    /// address.
+    ///
+    /// # Cancel safety
+    /// The server has shut down, but its sockets may close later.
+    pub async fn shutdown(&self) {
+        let listeners = {
+            let mut connections = self.lock();
+            connections.has_shut_down = true;
+            connections.listeners.clone()
+        };
+        listeners.iter().for_each(WeakListener::close);
+        self.close_connections();
+        let vacated = join_all(listeners.iter().map(WeakListener::vacate));
+        vacated.await;
+    }
+
+    /// Closes all connections and cancels all handlers, including those that survive a disconnect.
+    fn close_connections(&self) {
+        for connection in self.existing() {
+            let detached = connection.with(|core, _| core.take_detached());
+            connection.close("the server has ended");
+            detached.iter().for_each(CancellationToken::cancel);
+        }
+        self.workers.stop();
+    }
+
     /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
         let is_open = |connection: &&Arc<Connection>| connection.lock().core.session.is_open();
@@ -327,14 +392,8 @@ impl RpcServer {
 }
 
 impl Drop for RpcServer {
-    /// Closes all connections and cancels all handlers, including those that survive a disconnect.
     fn drop(&mut self) {
-        for connection in self.existing() {
-            let detached = connection.with(|core, _| core.take_detached());
-            connection.close("the server has ended");
-            detached.iter().for_each(CancellationToken::cancel);
-        }
-        self.workers.stop();
+        self.close_connections();
     }
 }
 

@@ -1,0 +1,125 @@
+//! `RpcServer::shutdown` frees the server's address, in both APIs.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use aqueduct::msg::{self, ClientConfig, Hello, ServerConfig};
+use aqueduct::tokio::{Listener, Stream};
+use aqueduct::{Config, TcpMode};
+use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::wait::bytes;
+use bytes::Bytes;
+use msg::tokio::{CallCx, RpcClient, RpcServer};
+use tokio::sync::Barrier;
+
+const ECHO: u16 = 1;
+/// Its handler meets the test at the barrier twice, and then responds.
+const HELD: u16 = 2;
+
+fn server(barrier: Arc<Barrier>) -> Arc<RpcServer> {
+    let handler = move |cx: CallCx, body| {
+        let barrier = barrier.clone();
+        async move {
+            if cx.method == HELD {
+                barrier.wait().await;
+                barrier.wait().await;
+            }
+            Ok(body)
+        }
+    };
+    let config = ServerConfig::default();
+    Arc::new(RpcServer::new(Hello::default(), config, handler))
+}
+
+fn serve(server: &Arc<RpcServer>, listener: Listener) -> tokio::task::JoinHandle<()> {
+    let server = server.clone();
+    tokio::spawn(async move { server.serve(&listener).await.unwrap() })
+}
+
+async fn connect(address: SocketAddr, config: &Config) -> RpcClient {
+    let stream = Stream::connect_with(address, config).await.unwrap();
+    let client = RpcClient::over(stream, Hello::default(), ClientConfig::default());
+    client.await.unwrap()
+}
+
+#[tokio::test]
+async fn address_is_free_despite_a_running_call_and_a_silent_client() {
+    let (barrier, config) = (Arc::new(Barrier::new(2)), Config::new());
+    let either = Config::new().with_tcp(TcpMode::Fallback);
+    let listener = Listener::bind_with("127.0.0.1:0", &either).await.unwrap();
+    let (address, monitor) = (listener.local_addr().unwrap(), listener.monitor());
+    let server = server(barrier.clone());
+    let serving = serve(&server, listener);
+    let relay = Relay::start(address, Impairments::default());
+    let _silent = connect(relay.local_addr(), &config).await;
+    let over_tcp = connect(address, &Config::new().with_tcp(TcpMode::Only)).await;
+    assert_eq!(over_tcp.call(ECHO, "a".into()).await.unwrap(), "a");
+    let client = connect(address, &config).await;
+    let call = tokio::spawn(async move { client.call(HELD, Bytes::new()).await });
+    barrier.wait().await;
+    // An undelivered HELLO would keep the socket open, as a response does.
+    let is_acked = |it: &aqueduct::monitor::Connection| it.info.bytes_in_flight == 0;
+    while !monitor.connections().iter().all(is_acked) {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    relay.cut(true);
+
+    server.shutdown().await;
+    UdpSocket::bind(address).unwrap();
+    std::net::TcpListener::bind(address).unwrap();
+    serving.await.unwrap();
+    assert!(call.await.unwrap().unwrap_err().maybe_executed());
+}
+
+#[tokio::test]
+async fn undelivered_response_arrives_after_the_next_server_has_bound_the_address() {
+    let (barrier, config) = (Arc::new(Barrier::new(2)), Config::new());
+    let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (old, new) = (server(barrier.clone()), server(barrier.clone()));
+    serve(&old, listener);
+    let relay = Relay::start(address, Impairments::default());
+    let client = connect(relay.local_addr(), &config).await;
+    let call = tokio::spawn(async move { client.call(HELD, bytes(1, 5_000).into()).await });
+    barrier.wait().await;
+    relay.cut(true);
+    barrier.wait().await;
+
+    old.idle().await;
+    old.shutdown().await;
+    serve(&new, Listener::bind(address).await.unwrap());
+    relay.cut(false);
+    assert!(call.await.unwrap().unwrap() == bytes(1, 5_000));
+    let client = connect(address, &config).await;
+    assert_eq!(client.call(ECHO, "new".into()).await.unwrap(), "new");
+}
+
+#[test]
+fn blocking_server_leaves_serve_and_frees_the_address() {
+    let (began, has_begun) = mpsc::channel();
+    let handler = move |cx: &msg::CallCx, body| {
+        began.send(cx.method).unwrap();
+        Ok(body)
+    };
+    let server = msg::RpcServer::new(Hello::default(), ServerConfig::default(), handler);
+    let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::scope(|scope| {
+        let serving = scope.spawn(|| server.serve(&listener));
+        let stream = aqueduct::Stream::connect(address).unwrap();
+        let client = msg::RpcClient::over(stream, Hello::default(), ClientConfig::default());
+        let client = client.unwrap();
+        let call = scope.spawn(move || client.call(ECHO, bytes(2, 100_000).into()));
+        assert_eq!(has_begun.recv(), Ok(ECHO));
+        server.go_away("restart");
+        assert!(server.wait_idle(Duration::from_secs(60)));
+        assert!(call.join().unwrap().unwrap() == bytes(2, 100_000));
+
+        server.shutdown();
+        UdpSocket::bind(address).unwrap();
+        serving.join().unwrap().unwrap();
+    });
+    server.serve(&listener).unwrap();
+}
