@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{fmt, io};
 
-use aqueduct_raft::internal::{Failure, StartError};
+use aqueduct_raft::internal::{Failure, StartError, check_addresses};
 use aqueduct_raft::{OpenError, RaftProfile, Refusal};
 use aqueduct_rpc::msg::CodecError;
 
@@ -91,7 +91,7 @@ pub enum NodeError {
     /// The node's identity could not be encoded.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// An I/O error.
+    /// An I/O error, or `InvalidInput` if the address of a member is not `host:port`.
     #[error(transparent)]
     Io(#[from] io::Error),
     /// Raft failed to start or has stopped.
@@ -123,6 +123,10 @@ impl NodeError {
             StartError::Profile(why) | StartError::Failed(why) => NodeError::Raft(why),
         }
     }
+}
+
+pub(super) fn check_members(members: &BTreeMap<u64, String>) -> io::Result<()> {
+    check_addresses(members).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))
 }
 
 pub(super) fn raft(error: impl fmt::Display) -> NodeError {

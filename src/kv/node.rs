@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use super::command::Request;
-use super::config::{NodeConfig, NodeError, raft};
+use super::config::{NodeConfig, NodeError, check_members, raft};
 use super::disk::StoreError;
 use super::limits::Limits;
 use super::machine::{KvStore, KvTypes};
@@ -112,11 +112,12 @@ impl KvNode {
     /// and continues in the background. [`NodeReport::problems`] lists them.
     ///
     /// # Errors
-    /// [`NodeError::Raft`] or [`NodeError::Refused`].
+    /// [`NodeError::Raft`], [`NodeError::Refused`], or [`NodeError::Io`] for an invalid address.
     ///
     /// # Cancel safety
     /// It is safe to call again.
     pub async fn initialize(&self, nodes: BTreeMap<u64, String>) -> Result<(), NodeError> {
+        check_members(&nodes)?;
         let (initializing, (done, result)) =
             (self.shared.local.initialize(nodes), oneshot::channel());
         let initializing = async move { _ = done.send(initializing.await) };
@@ -250,6 +251,7 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     if !config.access.is_empty() && !endpoint.config().is_secure() {
         return Err(CodecError::new("keys with roles require a secure endpoint").into());
     }
+    check_members(&config.moved)?;
     let is_busy = |error: &_| {
         matches!(
             error,

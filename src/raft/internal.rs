@@ -1,5 +1,6 @@
 //! Items for the other crates of this project. They are not part of the public API.
 
+pub use crate::address::{check_addresses, port_of};
 #[cfg(fuzzing)]
 pub use crate::admission::check_admission;
 pub use crate::applied::Applied;

@@ -42,6 +42,7 @@
 //! aqueduct enables openraft's features `serde` and `tokio-rt`. It supports neither `single-threaded`
 //! nor a codec other than postcard.
 
+mod address;
 mod admission;
 mod applied;
 mod audit;

@@ -20,7 +20,7 @@ use openraft::raft::ClientWriteResult;
 use openraft::{BasicNode, ChangeMembers, ServerState};
 use tokio::sync::{Semaphore, watch};
 
-pub(crate) use self::members::{ADDR_BYTES_MAX, MEMBERS_MAX};
+pub(crate) use self::members::MEMBERS_MAX;
 pub use self::members::{MemberState, Members};
 pub use self::problems::Problem;
 pub use self::proposal::Proposal;

@@ -18,6 +18,7 @@ pub use self::error::RestoreError;
 pub use self::probe::{Probe, probe};
 pub use self::survivors::Survivor;
 use self::survivors::check_needed;
+use crate::address::check_addresses;
 use crate::backup::{Draft, Magic};
 use crate::durable::{create_directory, sync_name};
 use crate::leader_mode::{Membership, StoredMembership, log_id};
@@ -130,6 +131,7 @@ pub async fn restore<R: Restorable>(
     backup: &Path,
     members: Addresses,
 ) -> Restoring<R, (Restored, R::Summary)> {
+    check_addresses(&members).map_err(invalid_input)?;
     let (content, (_, directory)) = (load(node, backup)?, node.place());
     let exists = |name| directory.join(name).try_exists();
     // An interrupted restore may be replaced. An interrupted recovery holds the node's own data.
@@ -154,6 +156,7 @@ pub async fn recover<R: Restorable>(
     moved: &Addresses,
     lost: &[u64],
 ) -> Restoring<R, (Restored, R::Summary)> {
+    check_addresses(members.iter().flatten()).map_err(invalid_input)?;
     let (id, directory) = node.place();
     let (saved, no_data) = (
         directory.join(SAVED),
@@ -304,6 +307,10 @@ fn successor((term, source): (u64, u64)) -> Option<(u64, u64)> {
     };
     let is_in_range = index < 1 << 62 && term < 1 << 62;
     is_in_range.then(|| (term + 1, index))
+}
+
+fn invalid_input(why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, why)
 }
 
 fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use aqueduct_net::tokio::Endpoint;
 use aqueduct_proto::Config;
 use aqueduct_proto::crypto::PeerKey;
+use aqueduct_raft::internal::port_of;
 
 use crate::error::NodeError;
 use crate::loss::Loss;
@@ -106,7 +107,7 @@ impl NodeConfig {
             .control
             .iter()
             .chain([&address])
-            .find(|it| !is_address(it));
+            .find(|it| port_of(it).is_none_or(|port| port == 0));
         let why = if let Some(malformed) = malformed {
             format!("{malformed:?} is not HOST:PORT")
         } else if address
@@ -130,10 +131,4 @@ impl NodeConfig {
         };
         Err(NodeError::Config(why))
     }
-}
-
-fn is_address(address: &str) -> bool {
-    address.rsplit_once(':').is_some_and(|(host, port)| {
-        (1..=255).contains(&host.len()) && port.parse::<u16>().is_ok_and(|port| port > 0)
-    })
 }

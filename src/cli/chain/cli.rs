@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aqueduct_chain::{ChainClient, ChainError, ClientConfig, Loss, ReadFrom, Store};
+use aqueduct_raft::internal::port_of;
 use clap::builder::{NonEmptyStringValueParser, RangedU64ValueParser};
 use clap::{Args, Parser, Subcommand, value_parser};
 
@@ -234,10 +235,8 @@ pub(crate) struct DemoArguments {
 }
 
 fn address(text: &str) -> Result<String, &'static str> {
-    match text.trim().rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|it| it > 0) => {
-            Ok(text.trim().to_owned())
-        }
+    match port_of(text.trim()) {
+        Some(1..) => Ok(text.trim().to_owned()),
         _ => Err("expected HOST:PORT"),
     }
 }

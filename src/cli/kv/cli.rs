@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError};
+use aqueduct_raft::internal::port_of;
 use clap::{Args, Parser, Subcommand};
 
 use crate::cluster::keys::{ClientKeys, NodeKeys, OptionalKeys};
@@ -477,10 +478,8 @@ pub(crate) fn parse_members(join: &[String]) -> Result<BTreeMap<u64, String>, St
 }
 
 pub(crate) fn check_address(address: &str) -> Result<(), String> {
-    match address.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|it| it > 0) => {
-            Ok(())
-        }
+    match port_of(address) {
+        Some(1..) => Ok(()),
         _ => Err(format!("`{address}` is not HOST:PORT")),
     }
 }
@@ -489,8 +488,21 @@ pub(crate) fn check_address(address: &str) -> Result<(), String> {
 pub(crate) fn format_members(members: &BTreeMap<u64, String>) -> String {
     let members = members
         .iter()
-        .map(|(id, address)| format!("{id}={address}"));
+        .map(|(id, address)| format!("{id}={}", inert(address)));
     members.collect::<Vec<_>>().join(",")
+}
+
+/// Returns a stored address as a word that a shell passes on. An earlier release may have stored any
+/// text, whose special bytes become `%XX`.
+pub(crate) fn inert(address: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-.:_".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    match port_of(address) {
+        Some(_) => address.to_owned(),
+        None => address.bytes().map(encode).collect(),
+    }
 }
 
 #[derive(Args)]

@@ -10,7 +10,7 @@ use aqueduct_kv::{Consistency, KvClient, NodeStatus};
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::cli::{Members, check_address};
+use super::cli::{Members, check_address, inert};
 use super::refusal::with_refusal;
 use crate::cluster::output::{Done, Output};
 
@@ -206,6 +206,13 @@ impl Cluster {
         address: Option<String>,
     ) -> Result<String, Box<dyn Error>> {
         let old = status.nodes.iter().find(|it| it.0 == id).map(|it| &it.1);
+        if let (None, Some(old)) = (&address, old.filter(|it| check_address(it).is_err())) {
+            let old = inert(old);
+            return Err(format!(
+                "the stored address of node {id} is not HOST:PORT ({old}); give its new address"
+            )
+            .into());
+        }
         let address = address.or(old.cloned());
         let address = address.ok_or(format!(
             "node {id} is not a member; give its address to add it"

@@ -266,3 +266,27 @@ fn backup_is_private_under_any_umask() {
         assert_eq!(mode & 0o777, 0o600, "{which}");
     }
 }
+
+/// Release 0.3.0 has written this directory, with `kv add-learner 2 'x;touch marker #:1'`.
+#[test]
+fn stored_address_with_shell_syntax_is_printed_as_one_word() {
+    let sandbox = Sandbox::new();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/address.tar.gz");
+    let mut tar = Command::new("tar");
+    tar.args(["-xozf", archive]).current_dir(sandbox.path(""));
+    assert!(tar.status().unwrap().success());
+    let address = free_addresses(30_000).next().unwrap();
+    let node = sandbox.start(&format!(
+        "kv node --id 1 --listen {address} --join 1={address} --readdress --data n1 --insecure"
+    ));
+    node.wait_for(",2=x%3Btouch%20marker%20%23:1. ");
+    let kv = |what| {
+        sandbox.run(&format!(
+            "kv {what} --nodes {address} --timeout 50 --insecure"
+        ))
+    };
+    assert_eq!(kv("get color --raw").expect(0, ""), "red");
+    kv("replace-member 2").expect(1, "(x%3Btouch%20marker%20%23:1); give its new address");
+    kv("add-learner 3 x;y:1").expect(1, "is not HOST:PORT");
+    assert_eq!(kv("remove-learner 2").expect(0, ""), "node 2 was removed\n");
+}

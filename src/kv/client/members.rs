@@ -39,7 +39,7 @@ impl KvClient {
     /// Changes the address of a voter or learner.
     ///
     /// # Errors
-    /// [`KvError::Invalid`] if the node is unknown, another node has the address, or the other
+    /// [`KvError::Invalid`] if the node is unknown, the address is not `host:port` or is taken, or the other
     /// reachable voters do not form a majority. In the last case, use
     /// [`NodeConfig::moved`](crate::NodeConfig::moved).
     ///
@@ -54,8 +54,8 @@ impl KvClient {
     /// has caught up. A node that was removed may return under its ID with an empty directory.
     ///
     /// # Errors
-    /// [`KvError::Invalid`] if a limit is exceeded, another node answers at the address, or the node is a
-    /// voter at another address.
+    /// [`KvError::Invalid`] if a limit is exceeded, the address is not `host:port`, another node answers
+    /// there, or the node is a voter at another address.
     ///
     /// # Cancel safety
     /// A cancelled change may have been applied, and is safe to repeat.

@@ -11,11 +11,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::term::Term;
 use super::unserved::Unserved;
 use super::{BasicTypes, LocalNode};
+use crate::address::{ADDR_BYTES_MAX, check_addresses};
 use crate::net::Contact;
 
-/// The maximum length of a member's address in bytes: a host name of up to 253 (RFC 1035, section
-/// 2.3.4), and a port.
-pub(crate) const ADDR_BYTES_MAX: usize = 260;
 /// The maximum number of members, including learners.
 pub(crate) const MEMBERS_MAX: usize = 256;
 /// How long a newly added node has to respond for the first time.
@@ -101,6 +99,9 @@ impl<C: BasicTypes> LocalNode<C> {
         }
         if let Some(exceeded_limit) = exceeded_limit(&members, self.members().nodes().count()) {
             return Err(Unserved::Invalid(exceeded_limit));
+        }
+        if let Members::AddLearner { id, addr } | Members::SetAddress { id, addr } = &members {
+            check_addresses([(id, addr)]).map_err(Unserved::Invalid)?;
         }
         match members {
             Members::AddLearner { id, addr } => {

@@ -8,8 +8,9 @@ use aqueduct_proto::Config;
 use aqueduct_proto::crypto::PeerKey;
 
 use super::error::NodeError;
+use crate::address::port_of;
 use crate::identity::PeerIdentity;
-use crate::local::{ADDR_BYTES_MAX, MEMBERS_MAX};
+use crate::local::MEMBERS_MAX;
 use crate::profile::RaftProfile;
 
 /// Settings for a [`RaftNode`](super::RaftNode).
@@ -109,8 +110,7 @@ impl NodeConfig {
 
     /// Refuses a member that this node could never reach.
     pub(super) fn check_member(&self, id: u64, address: &str) -> Result<(), String> {
-        let (host, port) = address.rsplit_once(':').unwrap_or_default();
-        if host.is_empty() || port.parse::<u16>().is_err() || address.len() > ADDR_BYTES_MAX {
+        if port_of(address).is_none() {
             Err(format!("the address of node {id} is not `host:port`"))
         } else if !self.keys.is_empty() && self.keys.iter().all(|(owner, _)| *owner != id) {
             Err(format!("`keys` has no key of node {id}"))

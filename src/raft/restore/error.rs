@@ -33,7 +33,7 @@ pub enum RestoreError<B, N> {
     /// The node's files could not be opened or written.
     #[error(transparent)]
     Node(N),
-    /// An I/O error.
+    /// An I/O error, or `InvalidInput` if the address of a new member is not `host:port`.
     #[error(transparent)]
     Io(#[from] io::Error),
     /// A member could not be asked, so it may be running or have newer data. Nothing was written.

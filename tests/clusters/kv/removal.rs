@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aqueduct_kv::{Consistency, KvError};
+use aqueduct_kv::{Consistency, KvError, RecoverOptions, recover_with, restore};
 
 use super::foundings::reader;
 use crate::kv::cluster::{Cluster, run, until, value};
@@ -87,6 +87,43 @@ fn an_address_at_which_another_node_runs_is_refused() {
         ] {
             let why = format!("{address} is the address of node 5, not of node {id}");
             assert_eq!(result, Err(KvError::Invalid(why)));
+        }
+    });
+}
+
+#[test]
+fn an_address_with_more_than_a_host_and_a_port_enters_no_membership() {
+    const ADDRESS: &str = "x;touch marker #:1";
+    run(async {
+        let mut cluster = Cluster::of(1).await;
+        let (client, backup) = (cluster.client().await, cluster.path("backup"));
+        let (members, mut config) = (|| [(1, ADDRESS.to_owned())].into(), cluster.config(1));
+        let mut errors = vec![
+            client
+                .add_learner(1, ADDRESS)
+                .await
+                .unwrap_err()
+                .to_string(),
+            client
+                .set_address(1, ADDRESS)
+                .await
+                .unwrap_err()
+                .to_string(),
+        ];
+        let initialized = cluster.nodes[&1].initialize(members()).await;
+        errors.push(initialized.unwrap_err().to_string());
+        let saved = client.backup(&backup, Consistency::Linearizable).await;
+        saved.unwrap();
+        cluster.stop_all().await;
+        let recovered = recover_with(&config, Some(members()), &RecoverOptions::default()).await;
+        errors.push(recovered.unwrap_err().to_string());
+        config.folder = cluster.path("new");
+        let restored = restore(&backup, &config, members()).await;
+        errors.push(restored.unwrap_err().to_string());
+        config.moved = members();
+        errors.push(cluster.try_start(config).await.unwrap_err().to_string());
+        for error in errors {
+            assert!(error.ends_with("node 1 is not `host:port`"), "{error}");
         }
     });
 }
