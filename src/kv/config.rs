@@ -41,6 +41,9 @@ pub struct NodeConfig {
     /// New addresses of members. Use it if so many members have moved that no majority is reachable
     /// to commit the change. The node uses the addresses at once, and stores them in the membership
     /// when it is the leader. Empty by default.
+    ///
+    /// Each entry applies once, so a restart does not undo a later
+    /// [`set_address`](crate::KvClient::set_address). To apply it again, first start without it.
     #[doc(alias = "address_overrides")]
     pub moved: BTreeMap<u64, String>,
     /// The roles of peer keys. A secure endpoint requires at least the nodes' keys, and a plaintext

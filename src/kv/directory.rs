@@ -5,11 +5,21 @@ use std::io;
 use aqueduct_raft::internal::{CURRENT, DirectoryError, LOG, SAVED, STATE, make_private, open_log};
 use aqueduct_raft::{OpenError, PeerIdentity, RedbLog};
 
+use super::address_change::{MOVED, MOVED_PART};
 use super::config::{NodeConfig, NodeError};
 use super::disk::StoreError;
 use super::machine::{KvStore, KvTypes};
 
-const FILES: [&str; 6] = [LOG, "log.redb.receipt", STATE, "state.redb", CURRENT, SAVED];
+const FILES: [&str; 8] = [
+    LOG,
+    "log.redb.receipt",
+    STATE,
+    "state.redb",
+    CURRENT,
+    SAVED,
+    MOVED,
+    MOVED_PART,
+];
 
 pub(super) fn open(config: &NodeConfig) -> Result<(KvStore, RedbLog<KvTypes>), NodeError> {
     let me = PeerIdentity::of(config.cluster, &config.id)?;

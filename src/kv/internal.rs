@@ -46,3 +46,8 @@ pub fn limit_connections(config: &mut NodeConfig, connections: usize) {
 pub fn override_address(node: &crate::KvNode, id: u64, address: String) {
     node.shared.local.net.override_address(id, Some(address));
 }
+
+/// Returns the entries of [`NodeConfig::moved`] that the node has yet to find in the membership.
+pub fn pending_addresses(node: &crate::KvNode) -> std::collections::BTreeMap<u64, String> {
+    node.moving.borrow().clone()
+}

@@ -13,11 +13,13 @@ use aqueduct_raft::internal::{
 use aqueduct_raft::{OpenError, PeerHealth, PeerIdentity, RaftNet, RaftOf, RaftServer};
 use aqueduct_rpc::msg::{CodecError, Postcard, ServerConfig};
 use openraft::ServerState;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
+use super::address_change::{AddressChange, Addresses};
 use super::command::Request;
 use super::config::{NodeConfig, NodeError, check_members, raft};
+use super::directory;
 use super::disk::StoreError;
 use super::limits::Limits;
 use super::machine::{KvStore, KvTypes};
@@ -25,7 +27,6 @@ use super::proposer::Proposer;
 use super::protocol::{NodeReport, NodeStatus, REQUEST_BYTES_MAX};
 use super::service::{HANDLERS_MAX, KvService};
 use super::shared::NodeShared;
-use super::{address_change, directory};
 
 /// After this time, `initialize` returns and continues in the background.
 const INITIALIZE_WAIT: Duration = Duration::from_secs(1);
@@ -87,6 +88,8 @@ const EXPIRY_BATCH_DELAY: Duration = Duration::from_millis(50);
 /// outlast an overload.
 pub struct KvNode {
     pub(crate) shared: Arc<NodeShared>,
+    /// The entries of [`NodeConfig::moved`] that override the membership.
+    pub(crate) moving: watch::Receiver<Addresses>,
     tasks: Mutex<JoinSet<()>>,
     server: RaftServer,
     /// The application's handle to the store, whose clones do not keep the file open.
@@ -270,7 +273,9 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     if !store.bind(net.directory_id().await?.unwrap_or_default())? {
         return Err(NodeError::Mismatched);
     }
-    for (id, address) in &config.moved {
+    let address_change = AddressChange::open(&config)?;
+    let moving = address_change.pending.subscribe();
+    for (id, address) in moving.borrow().iter() {
         net.override_address(*id, Some(address.clone()));
     }
     let settings = LocalConfig {
@@ -292,6 +297,7 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         proposer: Proposer::start(local.raft.clone()),
         local,
     });
+    tasks.spawn(address_change.run(Arc::clone(&shared)));
     let limits = ServerConfig {
         threads: HANDLERS_MAX,
         connections: config.connections,
@@ -302,11 +308,11 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
     let server = shared.local.serve(listener, limits, service);
     tasks.spawn(stop_on_store_failure(Arc::clone(&shared)));
     tasks.spawn(expire_leases(Arc::clone(&shared)));
-    tasks.spawn(address_change::run(Arc::clone(&shared), config.moved));
     let tasks = Mutex::new(tasks);
     Ok(KvNode {
         view: shared.store.view(),
         shared,
+        moving,
         tasks,
         server,
     })

@@ -121,6 +121,9 @@ pub(crate) struct NodeArguments {
     #[arg(long, value_delimiter = ',')]
     pub(crate) join: Vec<String>,
     /// Replace the stored addresses of the members with those in --join
+    ///
+    /// Each address applies once, so the flag does not undo a later `set-address`. To apply the same
+    /// address again, first start the node without the flag.
     #[arg(long, requires = "join")]
     pub(crate) readdress: bool,
     /// Serve /health and Prometheus /metrics on this TCP address, such as 127.0.0.1:9001

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_kv::internal::pending_addresses;
 use aqueduct_kv::{KvNode, NodeConfig, NodeError, PeerProblem};
 use aqueduct_raft::RaftProfile;
 use aqueduct_raft::internal::{Monitor, create_directory};
@@ -78,7 +79,7 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
 
     let mut tasks = JoinSet::new();
     tasks.spawn(print_roles(node.clone(), out));
-    tasks.spawn(print_warnings(node.clone(), join, arguments.readdress, out));
+    tasks.spawn(print_warnings(node.clone(), join, out));
     for (listener, _) in listeners {
         let node = Arc::downgrade(&node);
         tasks.spawn(http::serve(listener, move |path| respond(path, &node)));
@@ -128,17 +129,15 @@ async fn print_roles(node: Arc<KvNode>, out: Output) {
 }
 
 /// Prints each problem once, when it appears.
-async fn print_warnings(node: Arc<KvNode>, join: Members, readdress: bool, out: Output) {
+async fn print_warnings(node: Arc<KvNode>, join: Members, out: Output) {
     let mut said = Vec::new();
     let mut wait = Duration::ZERO;
     loop {
         tokio::time::sleep(wait).await;
-        let report = node.report();
+        let (pending, report) = (pending_addresses(&node), node.report());
         let mut stored: Members = report.status.nodes.iter().cloned().collect();
-        if readdress {
-            stored
-                .iter_mut()
-                .for_each(|(id, it)| *it = join.get(id).unwrap_or(it).clone());
+        for (id, address) in &mut stored {
+            *address = pending.get(id).unwrap_or(address).clone();
         }
         let mut warnings: Vec<_> = report
             .problems
@@ -166,7 +165,8 @@ async fn print_warnings(node: Arc<KvNode>, join: Members, readdress: bool, out: 
 fn contradiction(join: &Members, stored: &Members) -> Option<String> {
     (!join.is_empty() && join != stored).then(|| format!(
         "--join {} is ignored, because the cluster's members are {}. Update or remove --join. \
-         To change members, use `kv change-membership`; to move them, `kv set-address` or --readdress",
+         To change members, use `kv change-membership`; to move them, `kv set-address` or --readdress, \
+         which applies each address once",
         format_members(join),
         format_members(stored)
     ))

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use aqueduct_kv::{KvError, Op, Txn};
+use aqueduct_kv::internal::pending_addresses;
+use aqueduct_kv::{KvError, NodeConfig, Op, Txn};
 use aqueduct_testkit::tier;
 
 use crate::kv::cluster::{Cluster, run, until, value};
@@ -77,6 +78,35 @@ fn node_addresses_can_be_changed_online_or_at_restart() {
             value(&cluster.client().await, "settled").await,
             Some("yes".into())
         );
+    });
+}
+
+/// Restarts node 1, and returns the address of node 2 once no entry of `moved` is pending.
+async fn restart(cluster: &mut Cluster, config: NodeConfig) -> String {
+    cluster.stop_all().await;
+    cluster.try_start(config).await.unwrap();
+    let node = &cluster.nodes[&1];
+    until(|| pending_addresses(node).is_empty()).await;
+    node.status().nodes[1].1.clone()
+}
+
+#[test]
+fn moved_address_that_stays_in_the_settings_does_not_undo_a_later_change() {
+    run(async {
+        let mut cluster = Cluster::of(1).await;
+        let client = cluster.client().await;
+        let sockets = [(); 2].map(|()| std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
+        let [first, second] = [0, 1].map(|it| sockets[it].local_addr().unwrap().to_string());
+        client.add_learner(2, &first).await.unwrap();
+        let mut moved = cluster.config(1);
+        moved.moved.insert(2, second.clone());
+        let plain = cluster.config(1);
+        assert_eq!(restart(&mut cluster, moved.clone()).await, second);
+        client.set_address(2, &first).await.unwrap();
+        assert_eq!(restart(&mut cluster, moved.clone()).await, first);
+        assert_eq!(restart(&mut cluster, moved.clone()).await, first);
+        assert_eq!(restart(&mut cluster, plain).await, first);
+        assert_eq!(restart(&mut cluster, moved).await, second);
     });
 }
 
