@@ -40,6 +40,9 @@ pub(super) const MEMBER_STATE: u16 = 0x020a;
 pub(super) const FORWARD: u16 = 0x0080;
 /// The status code for refusing a backup because the caller is not an administrator.
 pub(super) const NOT_ADMINISTRATOR: u16 = 257;
+/// The status code with which a removed node refuses a request for the leader. No [`Outcome`] has
+/// both a reason and the promise that the request was not executed.
+pub(super) const NOT_MEMBER: u16 = 258;
 
 /// The maximum request size in bytes, which fits the largest transaction with its comparisons.
 pub(super) const REQUEST_BYTES_MAX: usize = 4 << 20;

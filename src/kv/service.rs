@@ -22,8 +22,9 @@ use super::clock::{ExpiryId, NotHeld, Renewal};
 use super::command::Request;
 use super::machine::{KvStore, KvTypes};
 use super::protocol::{
-    BACKUP, FORWARD, LEADER, MEMBER_STATE, MEMBERS, NOT_ADMINISTRATOR, Outcome, READ, READ_INDEX,
-    RENEW, REPORT, REQUEST_BYTES_MAX, Renew, STATUS, WATCH, WRITE, WriteOutcome, Written,
+    BACKUP, FORWARD, LEADER, MEMBER_STATE, MEMBERS, NOT_ADMINISTRATOR, NOT_MEMBER, Outcome, READ,
+    READ_INDEX, RENEW, REPORT, REQUEST_BYTES_MAX, Renew, STATUS, WATCH, WRITE, WriteOutcome,
+    Written,
 };
 use super::shared::NodeShared;
 
@@ -79,6 +80,9 @@ impl Service for KvService {
             Some(why) => return encode(&Outcome::<()>::Invalid(why.into())).map(Reply::Whole),
             None => {}
         }
+        if matches!(method, WRITE | RENEW | MEMBERS | MEMBER_STATE) {
+            self.check_member()?;
+        }
         let _permit = self.try_permit(method)?;
         if method == BACKUP {
             return self.backup(body).await;
@@ -113,6 +117,15 @@ impl KvService {
             watches: Semaphore::new(WATCHES_MAX),
             large_requests: LargeRequests::new(LARGE_REQUESTS_MAX),
             readers: Semaphore::new(READERS_MAX),
+        }
+    }
+
+    /// Refuses a request for the leader at a removed node, unless that can still name the leader.
+    fn check_member(&self) -> Result<(), Status> {
+        let local = &self.node.local;
+        match local.check_not_removed() {
+            Err(why) if local.reachable_leader().is_none() => Err(Status::refused(NOT_MEMBER, why)),
+            _ => Ok(()),
         }
     }
 

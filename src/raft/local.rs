@@ -120,9 +120,7 @@ impl<C: BasicTypes> LocalNode<C> {
         if self.net.is_refused() {
             Err(format!("the data of node {id} was refused"))
         } else if !self.is_member() {
-            Err(format!(
-                "node {id} is not a member; it was removed, or has not joined yet"
-            ))
+            Err(self.not_a_member())
         } else {
             Ok(())
         }

@@ -20,7 +20,7 @@ use super::addresses::Addresses;
 use super::connections::{CallError, Connections, Deadline};
 use super::search::{Failures, Route, find_leader};
 use super::{ClientConfig, KvError};
-use crate::protocol::{FORWARD, MEMBERS, NodeStatus, Outcome, REQUEST_BYTES_MAX};
+use crate::protocol::{FORWARD, MEMBERS, NOT_MEMBER, NodeStatus, Outcome, REQUEST_BYTES_MAX};
 
 /// The backoff after the second failed attempt. It doubles with each further failure, up to
 /// `BACKOFF_MAX`.
@@ -339,12 +339,10 @@ impl Router {
                 is_unexecuted: false,
                 next: Some(next),
             })?;
-        let is_refusal = matches!(outcome, Ok(Outcome::Failed(_) | Outcome::NoQuorum));
-        let cause = match outcome {
-            Ok(_) => Cause::Response,
-            Err(CallError::Key(_)) => Cause::Key,
-            Err(CallError::OtherFounding) => Cause::OtherFounding,
-            Err(_) => Cause::NoResponse,
+        let cause = Cause::of(&outcome);
+        let is_refusal = match outcome {
+            Ok(ref outcome) => matches!(outcome, Outcome::Failed(_) | Outcome::NoQuorum),
+            Err(_) => cause == Cause::Response,
         };
         let excluded = match &outcome {
             Ok(outcome) if may_serve_soon(call.method, outcome) => "",
@@ -490,6 +488,16 @@ impl Router {
 }
 
 impl Cause {
+    fn of<A>(outcome: &Result<Outcome<A>, CallError>) -> Self {
+        match outcome {
+            Ok(_) => Cause::Response,
+            Err(CallError::Rpc(RpcError::Remote(it))) if it.code == NOT_MEMBER => Cause::Response,
+            Err(CallError::Key(_)) => Cause::Key,
+            Err(CallError::OtherFounding) => Cause::OtherFounding,
+            Err(_) => Cause::NoResponse,
+        }
+    }
+
     /// Returns the error of a call that was not executed.
     fn error(self, tried: u32, address: String, why: String) -> KvError {
         match self {

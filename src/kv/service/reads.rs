@@ -38,6 +38,9 @@ impl KvService {
         }
         match consistency {
             Consistency::Linearizable => {
+                if let Err(why) = self.node.local.check_not_removed() {
+                    return Outcome::Failed(why);
+                }
                 // Time out before the client does, so that the response can report the missing
                 // quorum.
                 let confirmed = self.confirmed_index();

@@ -212,6 +212,11 @@ impl<C: BasicTypes> LocalNode<C> {
         voters: BTreeSet<u64>,
         timeout: Duration,
     ) -> Result<(), Unserved> {
+        let members = self.members();
+        if let Some(id) = voters.iter().find(|id| members.get_node(id).is_none()) {
+            let what = format!("node {id} is not a member; add it as a learner first");
+            return Err(Unserved::Invalid(what));
+        }
         if let Some(silent) = self.silent_majority(&voters, timeout).await {
             return Err(Unserved::Invalid(format!(
                 "nodes {silent:?} are unreachable, and the rest are not a majority of {voters:?}"
@@ -322,10 +327,7 @@ impl<C: BasicTypes> LocalNode<C> {
     /// Returns the unreachable voters if the reachable ones do not form a majority. openraft would
     /// start a change to such voters anyway, and could then neither commit nor undo it.
     async fn silent_majority(&self, voters: &BTreeSet<u64>, timeout: Duration) -> Option<Vec<u64>> {
-        let members = self.members();
-        // openraft itself rejects voters that are not members.
-        let is_silent =
-            |id: u64| id != self.id && members.get_node(&id).is_some() && !self.is_reachable(id);
+        let is_silent = |id: u64| id != self.id && !self.is_reachable(id);
         still_missing(voters, is_silent, timeout).await
     }
 }

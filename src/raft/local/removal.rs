@@ -19,6 +19,23 @@ impl<C: BasicTypes> LocalNode<C> {
         removal > *self.monitor.server().membership_config.log_id()
     }
 
+    /// Fails if this node knows of a cluster that it is no member of. No leader sends it entries then.
+    ///
+    /// # Errors
+    /// A message for the node's clients.
+    pub fn check_not_removed(&self) -> Result<(), String> {
+        let has_cluster = self.monitor.server().membership_config.log_id().is_some();
+        match has_cluster && !self.is_member() {
+            true => Err(self.not_a_member()),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn not_a_member(&self) -> String {
+        let id = self.id;
+        format!("node {id} is not a member; it was removed, or has not joined yet")
+    }
+
     /// Asks the other members whenever this node has no leader, until Raft stops.
     pub(super) async fn watch_removal(self, removal: watch::Sender<Option<LogId>>) {
         let mut is_partitioned = self.is_partitioned.clone();

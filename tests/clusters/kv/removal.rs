@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use aqueduct_kv::{Consistency, KvError, RecoverOptions, recover_with, restore};
+use aqueduct_kv::{
+    ClientConfig, Consistency, KvClient, KvError, RecoverOptions, recover_with, restore,
+};
 
 use super::foundings::reader;
-use crate::kv::cluster::{Cluster, run, until, value};
+use crate::kv::cluster::{CLUSTER, Cluster, run, until, value};
+use crate::kv::mode;
 
 #[test]
 fn a_node_that_missed_its_removal_serves_no_read_until_it_is_added_again() {
@@ -18,6 +21,9 @@ fn a_node_that_missed_its_removal_serves_no_read_until_it_is_added_again() {
         for id in [3, 4] {
             cluster.stop_node(id).await;
         }
+        let why = "node 5 is not a member; add it as a learner first";
+        let unknown = client.change_membership(vec![1, 2, 5]).await;
+        assert_eq!(unknown, Err(KvError::Invalid(why.into())));
         client.change_membership(vec![1, 2]).await.unwrap();
         client.remove_learner(4).await.unwrap();
         client.put("settled", "later").await.unwrap();
@@ -37,6 +43,40 @@ fn a_node_that_missed_its_removal_serves_no_read_until_it_is_added_again() {
             node.store().wait_applied(reader.token()).await;
             let read = reader.get("settled", Consistency::Eventual).await.unwrap();
             assert_eq!(read.unwrap().value, "later");
+        }
+    });
+}
+
+#[test]
+fn a_removed_node_tells_its_clients_so() {
+    run(async {
+        let mut cluster = Cluster::of(1).await;
+        let client = cluster.client().await;
+        cluster.start_node(2).await;
+        let address = cluster.members()[&2].clone();
+        client.add_learner(2, &address).await.unwrap();
+        cluster.settle(&client).await;
+        client.remove_learner(2).await.unwrap();
+        let report = || cluster.nodes[&2].report();
+        let knows =
+            || report().status.nodes.len() == 1 || report().problems.iter().any(|it| it.id == 2);
+        until(|| knows() && !report().is_serving).await;
+        // The client would otherwise find the leader through the removed node.
+        cluster.stop_node(1).await;
+
+        let mut config = ClientConfig::new(CLUSTER);
+        (config.transport, config.timeout) = (mode::client(), Duration::from_secs(2));
+        let reader = reader(vec![address.clone()], config.timeout);
+        let (read, session) = tokio::join!(
+            reader.get("settled", Consistency::Linearizable),
+            KvClient::connect(vec![address], config)
+        );
+        for error in [read.unwrap_err(), session.unwrap_err()] {
+            let says = |why: &str| why.contains("node 2 is not a member; it was removed");
+            assert!(
+                matches!(&error, KvError::Unavailable { why, .. } if says(why)),
+                "{error}"
+            );
         }
     });
 }
