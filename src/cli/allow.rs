@@ -3,11 +3,11 @@
 //! The files are polled by path. That notices a write, a rename and a replaced symbolic link alike,
 //! on any file system.
 //!
-//! A bad entry is skipped only where that takes rights away. A file *restricts* if it overrides one
-//! with a higher role, and such a file fails closed: see [`Knowledge`].
+//! A bad entry is skipped. That can only take rights away, because no file may override one with a
+//! higher role.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,26 +35,12 @@ pub(crate) enum Role {
     Admin,
 }
 
-/// How well the content of a file is known, and what follows if that file restricts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Knowledge {
-    /// It is unreadable or has a bad entry, which may stand for any key. Every client is refused.
-    Damaged,
-    /// It is empty, missing or still changing. No further key becomes a client.
-    Outdated,
-    Complete,
-}
-
 pub(crate) struct AllowList {
     files: Vec<AllowFile>,
     /// The keys that are trusted whatever the files contain.
     permanent: Vec<PeerKey>,
     initial: BTreeMap<PeerKey, Role>,
     trusted: TrustList,
-    /// What was known of the restrictions when `trusted` was last set.
-    applied: Knowledge,
-    /// The keys that have been more than readers ever since all restrictions were last known.
-    unrestricted: BTreeSet<PeerKey>,
     /// For how many polls a change has waited for other files, if there is one.
     deferred_polls: Option<u32>,
 }
@@ -68,30 +54,25 @@ pub(crate) enum Event {
 
 impl AllowList {
     /// Reads the files. A key has the role of the first group that lists it.
-    /// Fails if a group has files, but no usable key, or if a file that restricts is empty or has a
-    /// bad entry.
+    /// Fails if a group has files, but no usable key, or if a later group gives a key a higher role.
     pub(crate) fn load(groups: &[(Role, &[PathBuf])]) -> Result<Self, KeyError> {
         let mut files = Vec::new();
-        for (at, (role, paths)) in groups.iter().enumerate() {
-            let restricts = groups[at..]
-                .iter()
-                .any(|it| it.0 > *role && !it.1.is_empty());
-            let group = paths
-                .iter()
-                .map(|path| AllowFile::load(path, *role, restricts));
+        for (role, paths) in groups {
+            let group = paths.iter().map(|path| AllowFile::load(path, *role));
             let mut group = group.collect::<Result<Vec<_>, _>>()?;
             if !group.is_empty() && group.iter().all(|it| it.keys.is_empty()) {
                 return Err(group.remove(0).into_error());
             }
             files.append(&mut group);
         }
-        let initial = roles(&files);
+        let (initial, conflicts) = roles(&files);
+        if let Some(conflict) = conflicts.into_values().next() {
+            return Err(conflict);
+        }
         Ok(AllowList {
             files,
             permanent: Vec::new(),
             trusted: TrustList::new(initial.keys().cloned()),
-            applied: Knowledge::Complete,
-            unrestricted: above_readers(&initial),
             initial,
             deferred_polls: None,
         })
@@ -147,12 +128,6 @@ impl AllowList {
             }
             is_settling |= file.unchanged_polls < SETTLED_POLLS;
         }
-        // Every save makes a file outdated for a moment, which alone changes no key's rights.
-        match (self.applied, self.restrictions().0) {
-            (Knowledge::Complete, Knowledge::Outdated) => {}
-            (before, now) if before == now => {}
-            _ => _ = self.deferred_polls.get_or_insert(0),
-        }
         // Apply changes to several files together, so that a key can move between them.
         match self.deferred_polls.take() {
             Some(polls) if is_settling && polls < SETTLED_POLLS => {
@@ -163,51 +138,17 @@ impl AllowList {
         }
     }
 
-    /// Returns the state and the path of the least known file that restricts.
-    fn restrictions(&self) -> (Knowledge, &Path) {
-        let files = self.files.iter().filter(|it| it.restricts);
-        let least = files.map(|it| (it.knowledge(), &*it.path)).min();
-        least.unwrap_or((Knowledge::Complete, Path::new("")))
-    }
-
     /// Returns the role that the store gives `key` if it is trusted.
     fn actual_role(&self, key: &PeerKey) -> Role {
         self.initial.get(key).copied().unwrap_or(Role::Client)
     }
 
-    /// Removes the clients to which an unknown restriction may apply.
-    fn withhold(&self, allowed: &mut BTreeMap<PeerKey, Role>, report: &impl Fn(Event)) {
-        let ((knowledge, path), before) = (self.restrictions(), allowed.len());
-        allowed.retain(|key, role| {
-            *role != Role::Client
-                || self.actual_role(key) == Role::Reader
-                || self.permanent.contains(key)
-                || (knowledge != Knowledge::Damaged && self.unrestricted.contains(key))
-        });
-        let (count, path) = (before - allowed.len(), path.display());
-        let (which, remedy) = match knowledge {
-            Knowledge::Damaged => ("all", "is corrected"),
-            _ => (
-                "new",
-                "is saved with a key, or the node restarts without it",
-            ),
-        };
-        if count > 0 {
-            report(Event::Warning(format!(
-                "{which} writers ({count}) are refused until {path} {remedy}, because it may \
-                 restrict them"
-            )));
-        }
-    }
-
     fn apply(&mut self, report: &impl Fn(Event)) {
-        let mut allowed = roles(&self.files);
-        self.applied = self.restrictions().0;
-        if self.applied == Knowledge::Complete {
-            self.unrestricted = above_readers(&allowed);
-        } else {
-            self.unrestricted = &self.unrestricted & &above_readers(&allowed);
-            self.withhold(&mut allowed, report);
+        let (mut allowed, conflicts) = roles(&self.files);
+        for conflict in conflicts.into_values() {
+            report(Event::Warning(format!(
+                "{conflict}. Until then it is refused"
+            )));
         }
         allowed.retain(|key, role| {
             let actual = self.actual_role(key);
@@ -258,27 +199,26 @@ pub(crate) fn describe_change(count: usize) -> String {
     format!("reloaded the allowed keys ({count})")
 }
 
-fn roles(files: &[AllowFile]) -> BTreeMap<PeerKey, Role> {
-    let mut roles = BTreeMap::new();
+/// Returns the role of each key, and an error for each key that is left out because a later file gives
+/// it a higher role. Deleting its first entry would otherwise grant that role.
+fn roles(files: &[AllowFile]) -> (BTreeMap<PeerKey, Role>, BTreeMap<PeerKey, KeyError>) {
+    let (mut first, mut conflicts) = (BTreeMap::new(), BTreeMap::new());
     for file in files {
         for key in file.keys.keys() {
-            roles.entry(key.clone()).or_insert(file.role);
+            let earlier = *first.entry(key).or_insert(file);
+            if earlier.role < file.role {
+                conflicts.insert(key.clone(), earlier.conflict(key, file));
+            }
         }
     }
-    roles
-}
-
-fn above_readers(roles: &BTreeMap<PeerKey, Role>) -> BTreeSet<PeerKey> {
-    let keys = roles.iter().filter(|(_, role)| **role > Role::Reader);
-    keys.map(|(key, _)| key.clone()).collect()
+    first.retain(|key, _| !conflicts.contains_key(*key));
+    let roles = first.into_iter().map(|(key, it)| (key.clone(), it.role));
+    (roles.collect(), conflicts)
 }
 
 struct AllowFile {
     path: PathBuf,
     role: Role,
-    restricts: bool,
-    /// Whether its last settled version was unreadable or had a bad entry.
-    is_damaged: bool,
     /// False for a pipe, which can be read only once.
     is_watched: bool,
     /// The allowed keys, each with the number of polls since it was last found.
@@ -293,15 +233,12 @@ struct AllowFile {
 }
 
 impl AllowFile {
-    fn load(path: &Path, role: Role, restricts: bool) -> Result<Self, KeyError> {
+    fn load(path: &Path, role: Role) -> Result<Self, KeyError> {
         let version = Version::of(path);
         let list = KeyList::read(path)?;
-        let is_empty = list.keys.is_empty() && version.is_none_or(|it| it.len == 0);
-        let file = AllowFile {
+        Ok(AllowFile {
             path: path.to_owned(),
             role,
-            restricts,
-            is_damaged: !list.skipped.is_empty(),
             is_watched: version.is_some(),
             lines: Arc::new(Mutex::new(lines(&list))),
             keys: list.keys.into_iter().map(|key| (key, 0)).collect(),
@@ -309,18 +246,16 @@ impl AllowFile {
             version,
             unchanged_polls: 0,
             is_applied: true,
-        };
-        match restricts && (file.is_damaged || is_empty) {
-            true => Err(file.into_error()),
-            false => Ok(file),
-        }
+        })
     }
 
-    fn knowledge(&self) -> Knowledge {
-        match (self.is_damaged, self.is_applied) {
-            (true, _) => Knowledge::Damaged,
-            (false, false) => Knowledge::Outdated,
-            (false, true) => Knowledge::Complete,
+    fn conflict(&self, key: &PeerKey, other: &AllowFile) -> KeyError {
+        let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let other = other.path.display();
+        KeyError::Invalid {
+            path: self.path.clone(),
+            line: lines.get(key).copied(),
+            what: format!("this reader is also a writer in {other}; list it in only one of them"),
         }
     }
 
@@ -361,7 +296,6 @@ impl AllowFile {
             Ok(list) => self.remove_absent(&list.keys),
             Err(why) => {
                 if polls == ABSENT_POLLS - 1 {
-                    self.is_damaged = version.is_some_and(|it| it.len > 0);
                     report(Event::Warning(format!("{why}; its keys are revoked")));
                 }
                 self.remove_absent(&[])
@@ -373,8 +307,7 @@ impl AllowFile {
         *self.lines.lock().unwrap_or_else(PoisonError::into_inner) = lines(&list);
         let keys = BTreeMap::from_iter(list.keys.into_iter().map(|key| (key, 0)));
         let has_changed = keys.keys().ne(self.keys.keys());
-        let was_damaged = std::mem::replace(&mut self.is_damaged, !list.skipped.is_empty());
-        if has_changed || !self.is_applied || self.is_damaged != was_damaged {
+        if has_changed || !self.is_applied {
             self.skipped = list.skipped;
             self.warn(report);
         }

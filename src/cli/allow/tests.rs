@@ -104,7 +104,7 @@ fn file_that_stays_unusable_loses_its_keys() {
 }
 
 #[test]
-fn unreadable_file_loses_its_keys_and_counts_as_damaged() {
+fn unreadable_file_loses_its_keys() {
     let (directory, keys) = (TempDir::new().unwrap(), keys());
     let path = write(&directory, "list", &[&keys[0]]);
     let mut list = load(&[&path]);
@@ -120,7 +120,7 @@ fn unreadable_file_loses_its_keys_and_counts_as_damaged() {
         reports[0].contains("exceeds 16 MiB; its keys are revoked"),
         "{reports:?}"
     );
-    assert!(list.files[0].is_damaged && list.files[0].keys.is_empty());
+    assert!(list.files[0].keys.is_empty());
 }
 
 #[test]

@@ -139,21 +139,7 @@ pub(crate) struct NodeArguments {
     /// Files of the public keys that may also change the membership and take backups
     #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
     pub(crate) admin: Vec<PathBuf>,
-    /// Files of the public keys that may only read
-    ///
-    /// On a node that has --allow, these files take rights away, so skipping an entry could let a
-    /// reader write. The node therefore does not start if a file is empty, missing or unreadable,
-    /// or has a bad entry.
-    ///
-    /// If a file gets a bad entry or becomes unreadable while the node runs, every writer of
-    /// --allow is refused until the file is corrected. If it becomes empty or goes missing, writers
-    /// continue, but new ones are refused until it has a key. To remove the last reader, restart
-    /// without --reader. Administrators, nodes and correctly listed readers keep their rights, and
-    /// removing a key still revokes it.
-    ///
-    /// A node cannot notice an entry that is deleted, commented out as a whole, or mistyped into
-    /// another valid key. If that reader is also in --allow, it becomes a writer, so list it only
-    /// here.
+    /// Files of the public keys that may only read. A key that is also in --allow is refused
     #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
     pub(crate) reader: Vec<PathBuf>,
 }

@@ -178,32 +178,14 @@ fn store_follows_its_allow_list() {
 }
 
 #[test]
-fn mistyped_reader_cannot_write() {
-    let (sandbox, address) = (sandbox(), free_addresses(30_000).next().unwrap());
+fn node_does_not_start_with_a_reader_that_is_also_a_writer() {
     let command = format!(
-        "kv node --id 1 --listen {address} --join 1={address} --data n --node-key 1=server.pub \
-         {SERVER} --reader readers"
+        "kv node --id 1 --listen 127.0.0.1:0 --data n --node-key 1=server.pub {SERVER} \
+         --reader client.pub"
     );
-    let correct = key(&sandbox, "unknown");
-    let mistyped = format!("{correct}\n{} intern", key(&sandbox, "client"));
-    let save = |text: &str| fs::write(sandbox.path("readers"), text).unwrap();
-    let kv = |what, keys| sandbox.run(&format!("kv {what} --nodes {address} --timeout 50 {keys}"));
-    save(&correct);
-    let node = sandbox.start(&command);
-    kv("put a 1", CLIENT).expect(0, "");
-
-    save(&mistyped);
-    node.wait_for("all writers (1) are refused until readers is corrected");
-    node.wait_for("reloaded the allowed keys");
-    kv("put a 2", CLIENT).expect(1, "does not allow");
-    assert_eq!(kv("get a --raw", OTHER).expect(0, ""), "1");
-    save(&correct);
-    node.wait_for("reloaded the allowed keys");
-    kv("put a 3", CLIENT).expect(0, "");
-
-    drop(node);
-    save(&mistyped);
-    sandbox.run(&command).expect(1, "readers:2:");
+    sandbox()
+        .run(&command)
+        .expect(1, "this reader is also a writer in allowed");
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn read_only_client_cannot_delete_chain_configuration() {
     let address = free_addresses(24_000).next().unwrap();
     let _node = sandbox.start(&format!(
         "kv node --id 1 --listen {address} --join 1={address} --data n1 --key server \
-         --node-key 1=server.pub --allow replica.pub,client.pub --reader client.pub"
+         --node-key 1=server.pub --allow replica.pub --reader client.pub"
     ));
     let mut replica = sandbox.start(&format!(
         "chain node --id 1 --listen 127.0.0.1:0 --data r1 --control {address} --lease-ms 60000 \

@@ -1,7 +1,6 @@
 //! A mistake in a key file grants no more than the correct file would.
 
 use aqueduct_secure::parse_public_keys;
-use aqueduct_testkit::tier;
 
 use super::*;
 
@@ -25,10 +24,9 @@ fn entries() -> [(PeerKey, String); 4] {
 }
 
 /// Returns `entry` with each typing mistake, and with each part of it commented out or deleted.
-/// `step` is the distance between the positions of the typing mistakes.
-fn mistakes(entry: &str, step: usize) -> Vec<String> {
+fn mistakes(entry: &str) -> Vec<String> {
     let mut all = vec![format!("name {entry}"), entry.to_lowercase()];
-    for (at, _) in entry.match_indices(|it| it != '\n').step_by(step) {
+    for (at, _) in entry.match_indices(|it| it != '\n') {
         let (start, end) = entry.split_at(at);
         all.push(format!("{start}!{end}"));
         all.push(format!("{start}{}", &end[1..]));
@@ -59,7 +57,7 @@ fn damaged_entry_grants_nothing_and_spares_its_neighbors() {
     let [other, ..] = keys();
     for neighbor in [other.to_string(), pem(&other), OTHER_OPENSSH.into()] {
         for (key, entry) in entries() {
-            for mistake in mistakes(&entry, 1) {
+            for mistake in mistakes(&entry) {
                 let text = format!("{neighbor}\n{mistake}\n{neighbor}");
                 let list = KeyList::parse(&text, "list");
                 assert!(
@@ -87,70 +85,37 @@ fn load_store(directory: &TempDir) -> Result<AllowList, KeyError> {
 }
 
 #[test]
-fn damaged_reader_never_writes_and_blocks_no_removal() {
+fn damaged_reader_grants_nothing_and_spares_the_writers() {
     let (directory, keys) = (TempDir::new().unwrap(), keys());
-    let [reader, removed_reader, removed_writer] = &keys;
-    for (key, entry) in entries() {
-        let mut mistakes = mistakes(&entry, tier(10, 1));
-        // `cat` joins two lines if a file lacks its last line break.
-        mistakes.push(format!("{OTHER_OPENSSH}{entry}"));
-        for (mistake, was_writer) in mistakes.iter().flat_map(|it| [(it, false), (it, true)]) {
-            let readers = write(&directory, "readers", &[reader, removed_reader]);
-            let writer = if was_writer { &key } else { removed_writer };
-            write(&directory, "clients", &[removed_writer, writer]);
-            let mut list = load_store(&directory).unwrap();
-
-            fs::write(readers, format!("{}\n{mistake}", pem(reader))).unwrap();
-            write(&directory, "clients", &[&key]);
-            poll(&mut list, 2 * SETTLED_POLLS);
-            assert!(!list.trusted().contains(&key), "{mistake}");
-            assert_eq!(trusted(&list, &keys), [true, false, false], "{mistake}");
-            assert!(load_store(&directory).is_err(), "{mistake}");
-        }
+    let [reader, damaged, writer] = &keys;
+    let readers = write(&directory, "readers", &[reader, damaged]);
+    write(&directory, "clients", &[writer]);
+    let mut list = load_store(&directory).unwrap();
+    fs::write(readers, format!("{reader}\n!{damaged}")).unwrap();
+    settle(&mut list);
+    for list in [list, load_store(&directory).unwrap()] {
+        assert_eq!(trusted(&list, &keys), [true, false, true]);
     }
 }
 
 #[test]
-fn writers_return_once_the_readers_are_known() {
+fn key_that_is_both_a_reader_and_a_writer_is_refused() {
     let (directory, keys) = (TempDir::new().unwrap(), keys());
-    let [reader, old, new] = &keys;
-    for (content, keeps_writers) in [
-        (Some(format!("{reader}\noops").as_bytes()), false),
-        (Some(b"\xff\xfeM"), false),
-        (Some(b""), true),
-        (None, true),
-    ] {
-        let readers = write(&directory, "readers", &[reader]);
-        write(&directory, "clients", &[reader, old]);
-        let mut list = load_store(&directory).unwrap();
-        match content {
-            Some(content) => fs::write(readers, content).unwrap(),
-            None => fs::remove_file(readers).unwrap(),
-        }
-        settle(&mut list);
-        assert_eq!(trusted(&list, &keys), [true, keeps_writers, false]);
-        write(&directory, "clients", &[reader, old, new]);
-        let reports = settle(&mut list).join("\n");
-        assert_eq!(trusted(&list, &keys), [true, keeps_writers, false]);
-        assert!(reports.contains("are refused until"), "{reports}");
-        write(&directory, "readers", &[reader]);
-        assert_eq!(settle(&mut list), ["3"]);
-    }
-}
-
-#[test]
-fn readers_must_be_known_only_if_they_override_another_file() {
-    let (directory, [a, b, _]) = (TempDir::new().unwrap(), keys());
-    let readers = [
-        write(&directory, "one", &[&a]),
-        write(&directory, "two", &[]),
-    ];
-    let clients = [write(&directory, "clients", &[&b])];
-    for (content, is_known) in [("oops", false), ("", false), ("# none", true)] {
-        fs::write(&readers[1], content).unwrap();
-        let (readers, clients) = ((Role::Reader, &readers[..]), (Role::Client, &clients[..]));
-        assert_eq!(AllowList::load(&[readers, clients]).is_ok(), is_known);
-        assert!(AllowList::load(&[clients, readers]).is_ok());
-        assert!(AllowList::load(&[readers, (Role::Client, &[])]).is_ok());
-    }
+    let [reader, both, writer] = &keys;
+    write(&directory, "readers", &[reader, both]);
+    write(&directory, "clients", &[writer]);
+    let mut list = load_store(&directory).unwrap();
+    write(&directory, "clients", &[writer, both]);
+    let error = load_store(&directory).err().unwrap().to_string();
+    assert!(
+        error.contains("readers:2: this reader is also a writer in "),
+        "{error}"
+    );
+    assert_eq!(
+        settle(&mut list),
+        [format!("{error}. Until then it is refused"), "2".into()]
+    );
+    assert_eq!(trusted(&list, &keys), [true, false, true]);
+    write(&directory, "clients", &[writer]);
+    assert_eq!(settle(&mut list), ["3"]);
 }
