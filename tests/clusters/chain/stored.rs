@@ -9,7 +9,7 @@ use std::time::Duration;
 use aqueduct::Config;
 use aqueduct::msg::tokio::Pool;
 use aqueduct::msg::{Class, Codec, Hello, PoolConfig, Postcard};
-use aqueduct_chain::internal::{Outcome, Rejection, Write};
+use aqueduct_chain::internal::{Outcome, Rejection, StoredWatermark, Write};
 use aqueduct_chain::{
     ChainClient, ChainNode, ClientConfig, Command, NodeConfig, ReadFrom, Response, StateMachine,
     Store,
@@ -19,10 +19,11 @@ use aqueduct_kv::{Cmd, KvClient, KvNode};
 use aqueduct_raft::PeerIdentity;
 use aqueduct_testkit::cases;
 
-use self::archive::{Archive, CLUSTER, OTHER_BUILDS, RELEASES, records_of};
+use self::archive::{Archive, CLUSTER, OTHER_BUILDS, RELEASES, records_of, since_0_3};
 use crate::chain::cluster::{endpoint, loss_to_recover, run};
 
 const NAME: &str = "default";
+const WATERMARK: &str = "chain-watermark/default";
 const COMMANDS: u8 = 18;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -58,6 +59,34 @@ fn chain_from_previous_release_restarts_by_itself_once_all_members_return() {
                 let records = archive.records("records.json");
                 assert_eq!(node.inspect(Store::clone), Store::from(records));
             }
+        });
+    }
+}
+
+fn watermark(archive: &Archive) -> (u64, bool) {
+    let record = &archive.records("control.json")[WATERMARK.as_bytes()];
+    let [1, encoded @ ..] = &record.value[..] else {
+        panic!("{record:?}");
+    };
+    let (watermark, _): StoredWatermark = Postcard.decode(encoded).unwrap();
+    (watermark.committed, watermark.is_final)
+}
+
+#[test]
+fn released_watermark_lets_one_member_restart_an_idle_chain() {
+    for release in since_0_3() {
+        // The other tests show that one member is not enough for this chain.
+        assert_eq!(watermark(&Archive::unpack(release, "chain")), (38, false));
+        run(async {
+            let archive = Archive::unpack(release, "idle_chain");
+            assert!(watermark(&archive).1);
+            let (_node, control) = start_control(&archive).await;
+            end_leases(&archive, &control).await;
+            let tail = ChainNode::<Store>::start(endpoint().await, config(&archive, &control, 2));
+            let tail = tail.await.unwrap();
+            tail.serving().await.unwrap();
+            let records = archive.records("records.json");
+            assert_eq!(tail.inspect(Store::clone), Store::from(records));
         });
     }
 }

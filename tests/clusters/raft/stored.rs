@@ -5,7 +5,7 @@ mod notes;
 #[path = "../kv/fixtures/tally.rs"]
 pub(super) mod tally;
 
-use aqueduct_clusters::archive::{Archive, OTHER_BUILDS, RELEASES};
+use aqueduct_clusters::archive::{Archive, OTHER_BUILDS, RELEASES, since_0_3};
 use aqueduct_raft::{NodeConfig, NodeError, Previous, RaftNode, RequestError, Upgrade};
 
 use self::notes::{EARLY, Note, Notes, commands};
@@ -51,6 +51,43 @@ impl aqueduct_raft::StateMachine for SignedTally {
             command: |amount| Some(*amount),
             response: |sum| sum,
             query: |_, ()| Some(()),
+        };
+        Some(upgrade.into())
+    }
+}
+
+/// The tally with an `apply` that adds each amount `FACTOR` times. Only the checksums reveal that.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[serde(transparent)]
+struct Scaled<const FACTOR: i64>(Tally);
+
+impl<const FACTOR: i64> aqueduct_raft::StateMachine for Scaled<FACTOR> {
+    const NAME: &str = "tally";
+    type Command = Command;
+    type Response = Reply;
+    type Query = Query;
+    type Answer = i64;
+
+    fn apply(&mut self, index: u64, mut command: Command) -> Reply {
+        if let Command::Add(amount) = &mut command {
+            *amount *= FACTOR;
+        }
+        self.0.apply(index, command)
+    }
+
+    fn query(&self, query: &Query) -> i64 {
+        self.0.query(query)
+    }
+
+    fn previous() -> Option<Previous<Self>> {
+        let upgrade = Upgrade::<first::Tally, Self> {
+            state: |old| {
+                let (sum, additions) = (old.0.cast_signed(), 0);
+                Scaled(Tally { sum, additions })
+            },
+            command: |_| None,
+            response: |sum| Reply::Sum(sum.cast_signed()),
+            query: |_, _| None,
         };
         Some(upgrade.into())
     }
@@ -136,6 +173,25 @@ fn upgraded_raft_node_opens_and_its_backup_restores_in_any_build() {
                 let node = RaftNode::<Tally>::start(config).await.unwrap();
                 assert_eq!(node.read(&Query::Sum).await, Ok(39));
             }
+        }
+    });
+}
+
+#[test]
+fn stored_checksums_reveal_a_changed_apply() {
+    let config = |archive: &Archive| NodeConfig::new(1, [(1, "127.0.0.1:0")], archive.path(1));
+    run(async move {
+        for release in since_0_3() {
+            let [same, changed] = [(); 2].map(|()| Archive::unpack(release, "tally"));
+            assert!(same.log_has(1, "checksums"));
+            let node = RaftNode::<Scaled<1>>::start(config(&same)).await.unwrap();
+            assert_eq!(node.read(&Query::Sum).await, Ok(37));
+            node.shutdown().await.unwrap();
+            let error = match RaftNode::<Scaled<2>>::start(config(&changed)).await {
+                Ok(node) => node.stopped().await,
+                Err(error) => error,
+            };
+            assert!(matches!(error, NodeError::OtherState { .. }), "{error}");
         }
     });
 }

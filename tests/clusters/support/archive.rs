@@ -16,10 +16,14 @@ pub const CLUSTER: u128 = 0x6b76_6578;
 
 /// The releases, oldest first, as built with `single-term-leader`.
 const SINGLE_LEADER: &[&str] = &[
-    "caf9491", "09db6343", "05ccb487", "fe9ba310", "38c18224", "929e5b1c", "6c17852b",
+    "caf9491", "09db6343", "05ccb487", "fe9ba310", "38c18224", "929e5b1c", "6c17852b", "897d42bd",
 ];
 /// The releases as built without it.
-const SEVERAL_LEADERS: &[&str] = &["929e5b1c-several-leaders", "6c17852b-several-leaders"];
+const SEVERAL_LEADERS: &[&str] = &[
+    "929e5b1c-several-leaders",
+    "6c17852b-several-leaders",
+    "897d42bd-several-leaders",
+];
 
 const BUILDS: [&[&str]; 2] = match cfg!(feature = "single-term-leader") {
     true => [SINGLE_LEADER, SEVERAL_LEADERS],
@@ -29,6 +33,12 @@ const BUILDS: [&[&str]; 2] = match cfg!(feature = "single-term-leader") {
 pub const RELEASES: &[&str] = BUILDS[0];
 /// The releases that encode log IDs differently.
 pub const OTHER_BUILDS: &[&str] = BUILDS[1];
+
+/// Returns those of [`RELEASES`] that store refusals, checksums and watermarks.
+pub fn since_0_3() -> &'static [&'static str] {
+    let first = RELEASES.iter().position(|it| it.starts_with("897d42bd"));
+    &RELEASES[first.unwrap()..]
+}
 
 pub type Records = BTreeMap<Bytes, Versioned>;
 
@@ -67,6 +77,12 @@ impl Archive {
         };
         let objects = self.objects(name);
         Records::from_iter(objects.iter().map(|it| (bytes(it, "key"), record(it))))
+    }
+
+    /// Returns whether the log in a directory has this record in its table `meta`.
+    pub fn log_has(&self, directory: impl ToString, record: &str) -> bool {
+        let rows = content(&self.path(directory).join("log.redb"));
+        rows.iter().any(|(name, _)| *name == format!("{record:?}"))
     }
 
     /// Checks that an attempt to use the directory of node 1 names the cause and changes nothing.

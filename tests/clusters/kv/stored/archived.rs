@@ -11,7 +11,7 @@ use aqueduct_kv::{
 };
 use aqueduct_raft::{OpenError, RefusalCause};
 
-use super::archive::{Archive, CLUSTER, OTHER_BUILDS, RELEASES, records_of};
+use super::archive::{Archive, CLUSTER, OTHER_BUILDS, RELEASES, records_of, since_0_3};
 use crate::kv::cluster::{STEP_TIMEOUT, run};
 
 fn for_each<F>(releases: &[&str], name: &str, test: fn(Archive) -> F)
@@ -111,6 +111,22 @@ fn node_with_wiped_directory_is_refused_after_upgrade() {
         fs::create_dir(archive.path(3)).unwrap();
         match start(&archive).await.0[2].stopped().await {
             NodeError::Refused(refusal) => assert_eq!(refusal.cause, RefusalCause::Replaced),
+            error => panic!("{error}"),
+        }
+    });
+}
+
+#[test]
+fn stored_refusal_keeps_a_node_from_starting() {
+    for_each(since_0_3(), "refused", |archive| async move {
+        assert!(archive.log_has(3, "refusal"));
+        let config = NodeConfig::new(CLUSTER, 3, archive.path(3));
+        match KvNode::start(endpoint().await, config).await.unwrap_err() {
+            NodeError::Refused(refusal) => {
+                assert_eq!(refusal.cause, RefusalCause::Foreign);
+                let output = fs::read_to_string(archive.path("output")).unwrap();
+                assert!(output.contains(&format!("with node {}:", refusal.peer)));
+            }
             error => panic!("{error}"),
         }
     });
