@@ -139,7 +139,8 @@ impl Replicated for KvStore {
     }
 
     async fn apply(&self, entries: Vec<Self::Entry>) -> io::Result<Vec<Vec<Answer>>> {
-        self.shared.apply(entries).map_err(io::Error::other)
+        let answers = self.shared.apply(entries).map_err(io::Error::other)?;
+        self.flush_if_due().await.map(|()| answers)
     }
 
     fn freeze(&self) -> io::Result<()> {
@@ -284,9 +285,8 @@ impl Shared {
             (Some(before), Some(now)) => now < before,
             (before, now) => before.is_none() && now.is_some(),
         };
-        let (dirty_bytes, wakes_all) = (current.dirty.bytes, current.events.take_turnover());
+        let wakes_all = current.events.take_turnover();
         drop(current);
-        self.flush_if_due(dirty_bytes)?;
         if wakes_all {
             self.watchers.wake_all();
         }

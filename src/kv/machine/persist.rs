@@ -21,16 +21,6 @@ impl Shared {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes the unsaved changes if their size, `dirty_bytes`, has reached the batch size.
-    pub(super) fn flush_if_due(&self, dirty_bytes: usize) -> Result<(), StoreError> {
-        let disk = match dirty_bytes {
-            ..BATCH_BYTES => None,
-            BACKLOG_BYTES_MAX.. => Some(self.disk()),
-            _ => self.disk.try_lock().ok(),
-        };
-        disk.map_or(Ok(()), |disk| self.flush(&disk, false))
-    }
-
     fn flush(&self, disk: &Disk, durable: bool) -> Result<(), StoreError> {
         let mut current = self.current();
         let changes = std::mem::take(&mut current.dirty).into_changes(&current.state);
@@ -83,6 +73,19 @@ impl Drop for Shared {
 }
 
 impl KvStore {
+    /// Writes the unsaved changes if they have reached the batch size. That runs on a blocking thread,
+    /// so that a node with a hung disk still reports its status.
+    pub(super) async fn flush_if_due(&self) -> io::Result<()> {
+        let dirty_bytes = self.shared.current().dirty.bytes;
+        let must_wait = dirty_bytes >= BACKLOG_BYTES_MAX;
+        if dirty_bytes < BATCH_BYTES || (!must_wait && self.shared.disk.try_lock().is_err()) {
+            return Ok(());
+        }
+        let shared = self.shared.clone();
+        let flushed = tokio::task::spawn_blocking(move || shared.flush(&shared.disk(), false));
+        flushed.await?.map_err(io::Error::other)
+    }
+
     /// Writes `header` and a snapshot of the current state to a temporary file.
     pub(crate) async fn export(&self, header: Vec<u8>) -> Result<TempFile, String> {
         let export = move |shared: &Shared| {
