@@ -187,13 +187,14 @@ pub struct NodeReport {
     pub last_log_term: u64,
     /// The random ID that the cluster got when it was created, restored or recovered.
     pub founding_id: Option<u128>,
-    /// Whether the node is in contact with a leader or, as the leader, with a majority.
+    /// Whether the node is in contact with a leader or, as the leader, with a majority. It is false
+    /// once its disk has not answered for 5 s.
     pub is_serving: bool,
     /// Why the node has stopped, if it has.
     pub failure: Option<String>,
     /// The members to which this node cannot replicate. A node that is creating the cluster
-    /// reports those that have not answered. A node reports itself if it was removed or cannot store a
-    /// snapshot, and a follower that has a leader reports nothing else.
+    /// reports those that have not answered. A node reports itself if it was removed, its disk does
+    /// not answer or it cannot store a snapshot. A follower that has a leader reports nothing else.
     pub problems: Vec<PeerProblem>,
     /// The size of all records, as counted for [`Limits::store_bytes`](super::Limits::store_bytes).
     pub state_bytes: u64,

@@ -66,7 +66,10 @@ impl NodeShared {
             problems: problems.collect(),
             last_log_term: last_log.map_or(0, |id| id.leader_id.term),
             founding_id: self.local.net.founding_id(),
-            is_serving: !is_partitioned && status.leader.is_some() && status.has_quorum,
+            is_serving: !is_partitioned
+                && status.leader.is_some()
+                && status.has_quorum
+                && self.local.disk_problem().is_none(),
             failure: self.failure().map(|error| error.to_string()),
             state_bytes: self.store.state_bytes(),
             log_bytes: self.local.log.bytes_from(0),

@@ -6,6 +6,7 @@ mod page_cache;
 use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::Duration;
 use std::{fmt, fs, io};
 
@@ -17,6 +18,18 @@ use crate::private::private_file;
 /// The pauses between attempts to take a busy file or port double from this, and total 5 s.
 const BUSY_PAUSE_MIN: Duration = Duration::from_millis(10);
 const BUSY_RETRIES: u32 = 9;
+
+static BEFORE_SYNC: OnceLock<fn(&Path)> = OnceLock::new();
+
+/// Calls `hook` with the path before each sync of a log or a snapshot, so that a test can slow down
+/// the disk of one node. Only the first call in a process has an effect.
+pub fn intercept_syncs(hook: fn(&Path)) {
+    BEFORE_SYNC.get_or_init(|| hook);
+}
+
+pub(crate) fn before_sync(path: &Path) {
+    BEFORE_SYNC.get().inspect(|hook| hook(path));
+}
 
 /// The first failure of a node's files, after which the node must stop. Clones share it, and do not
 /// keep a file open.
@@ -137,6 +150,7 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
 /// # Errors
 /// Any file system error.
 pub fn sync_name(path: &Path) -> io::Result<()> {
+    before_sync(path);
     if cfg!(unix) {
         let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
         fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;

@@ -8,6 +8,7 @@
 //!   last heartbeat | lease: election_max | slot: 0, 1, 2, ... half heartbeats | pre-vote | vote
 //! ```
 
+mod builtin;
 mod view;
 
 use std::collections::BTreeSet;
@@ -22,6 +23,7 @@ use openraft::{Raft, ServerState};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::builtin::BuiltinElectionsOff;
 pub(crate) use self::view::is_quorum;
 use self::view::{Timeouts, View};
 use crate::types::StandardTypes;
@@ -42,6 +44,13 @@ pub trait PreVoteTransport<C: StandardTypes>: Clone + Send + Sync + 'static {
     /// zero. A wrapper around [`RaftNet`](super::RaftNet) should forward it.
     fn election_extension(&self) -> Duration {
         Duration::ZERO
+    }
+
+    /// Returns false while this node must not campaign, because it was
+    /// [readmitted](super::RaftNet::readmit) and has not caught up. The default is true. A wrapper
+    /// around [`RaftNet`](super::RaftNet) should forward it.
+    fn may_campaign(&self) -> bool {
+        true
     }
 }
 
@@ -124,7 +133,7 @@ pub async fn elections<C: StandardTypes>(
     while let Ok(view) = View::of(&raft).await {
         let view = view.extended(transport.election_extension());
         let left = view.slot_start().saturating_sub(view.quiet_for());
-        if !left.is_zero() || !view.may_campaign() {
+        if !left.is_zero() || !view.may_campaign() || !transport.may_campaign() {
             pre_vote_backoff.reset();
             // Sleep for at least `timeouts.slot`, the delay between two voters' campaigns, so that
             // a node that cannot campaign does not spin. Sleep for at most one leader lease,
@@ -189,20 +198,4 @@ async fn wins_pre_vote<C: StandardTypes>(
         }
     }
     view.is_quorum(&granted)
-}
-
-/// A guard that disables openraft's own elections until it is dropped.
-struct BuiltinElectionsOff<'a, C: StandardTypes, SM: RaftStateMachine<C>>(&'a Raft<C, SM>);
-
-impl<'a, C: StandardTypes, SM: RaftStateMachine<C>> BuiltinElectionsOff<'a, C, SM> {
-    fn new(raft: &'a Raft<C, SM>) -> Self {
-        raft.runtime_config().elect(false);
-        BuiltinElectionsOff(raft)
-    }
-}
-
-impl<C: StandardTypes, SM: RaftStateMachine<C>> Drop for BuiltinElectionsOff<'_, C, SM> {
-    fn drop(&mut self) {
-        self.0.runtime_config().elect(self.0.config().enable_elect);
-    }
 }

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use aqueduct_net::system_clock;
-use aqueduct_rpc::msg::{Hello, Postcard};
+use aqueduct_rpc::msg::Hello;
 use tokio::sync::{Notify, watch};
 
 use crate::admission::{Activity, Decision, IdentityRecord, decide, merge_peer_ledger};
@@ -213,10 +213,11 @@ impl Gate {
     /// Such a node has forgotten the votes that it cast. It may vote again once its log contains
     /// the entries that removed it from the cluster. Its log is then newer than the log of any
     /// candidate from before the removal, so it votes for none of those candidates.
+    ///
+    /// Nor may it vote for itself. While it copies the log, it adopts each past membership, in which
+    /// its ID may have been the only voter.
     pub(crate) fn may_vote(&self) -> bool {
-        self.read(|identity| {
-            identity.ledger.history.position().entries >= identity.ledger.readmitted_at
-        })
+        self.read(|identity| identity.ledger.catches_up_to().is_none())
     }
 
     /// Refuses this node's data, and stores that unless the directory is empty. The first cause counts.
@@ -373,14 +374,6 @@ impl<C: StandardTypes> RedbLog<C> {
             .await
             .map_err(io::Error::other)
     }
-}
-
-/// Encodes a node ID. If that fails, the result is empty and matches no node.
-pub(crate) fn encode_id(id: &impl serde::Serialize) -> EncodedId {
-    Postcard
-        .encode_unchecked(id)
-        .map(Vec::from)
-        .unwrap_or_default()
 }
 
 fn random_id() -> io::Result<u128> {

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use aqueduct_rpc::msg::Postcard;
 use serde::{Deserialize, Serialize};
 
 /// The most runs of the node's process that a history keeps, not counting the latest run.
@@ -19,6 +20,14 @@ pub(crate) const RECORDS_MAX: usize = 1_024;
 
 /// An encoded node ID.
 pub(crate) type EncodedId = Vec<u8>;
+
+/// Encodes a node ID. If that fails, the result is empty and matches no node.
+pub(crate) fn encode_id(id: &impl Serialize) -> EncodedId {
+    Postcard
+        .encode_unchecked(id)
+        .map(Vec::from)
+        .unwrap_or_default()
+}
 
 /// A position in the Raft log. A node's log never falls behind a position that the node has
 /// reported, unless the node loses data.

@@ -10,8 +10,8 @@ pub use crate::backup::{
 };
 pub use crate::directory::{DirectoryError, open_log};
 pub use crate::durable::{
-    DiskFailure, OpenDatabase, begin_database, create_directory, is_damage, retry_while_busy,
-    sync_name,
+    DiskFailure, OpenDatabase, begin_database, create_directory, intercept_syncs, is_damage,
+    retry_while_busy, sync_name,
 };
 pub use crate::large_requests::LargeRequests;
 pub use crate::leader_mode::{

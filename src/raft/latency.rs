@@ -15,8 +15,9 @@ use aqueduct_rpc::internal::TaskClock;
 /// voter hears from a new leader after two disk writes and one RTT, which accounts for a factor of
 /// three. The rest is a margin.
 pub(crate) const EXTENSION_FACTOR: u32 = 4;
-/// The cap on a latency sample, which bounds how much a paused process can lengthen the timeouts.
-const SAMPLE_MAX: Duration = Duration::from_secs(5);
+/// A disk that has not answered for this long counts as hung. It is also the cap on a latency sample,
+/// which bounds how much a paused process can lengthen the timeouts.
+pub(crate) const HUNG_AFTER: Duration = Duration::from_secs(5);
 /// How long a sample extends the election timeouts. Samples must expire, because an idle cluster
 /// writes nothing and would never notice that its disks are fast again.
 const ELECTION_SAMPLE_TTL: Duration = Duration::from_secs(3);
@@ -88,7 +89,7 @@ impl Latency {
         state
             .slow
             .retain(|_, (_, at)| now - *at <= QUORUM_SAMPLE_TTL);
-        state.slow.insert(source, (sample.min(SAMPLE_MAX), now));
+        state.slow.insert(source, (sample.min(HUNG_AFTER), now));
     }
 
     /// Records time spent queued behind other work. A short wait is ignored, because it does not

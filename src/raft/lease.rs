@@ -22,7 +22,8 @@ pub(crate) fn lease_of(config: &Config) -> Duration {
     replaced_lease(config).unwrap_or(Duration::from_millis(config.election_timeout_max))
 }
 
-fn replaced_lease(config: &Config) -> Option<Duration> {
+/// Returns the profile's lease, unless openraft enforces that itself.
+pub(crate) fn replaced_lease(config: &Config) -> Option<Duration> {
     Duration::from_millis(config.election_timeout_max).checked_sub(UNUSED)
 }
 

@@ -58,6 +58,12 @@ impl Ledger {
         self.founding.as_ref().map(|founding| founding.id)
     }
 
+    /// While this node was readmitted and has not caught up, returns how many committed entries it
+    /// needs. They include the one that removed it.
+    pub(crate) fn catches_up_to(&self) -> Option<u64> {
+        Some(self.readmitted_at).filter(|needed| self.history.position().entries < *needed)
+    }
+
     /// Returns the record of this node's data directory, in the form that its peers store.
     pub(crate) fn own_record(&self) -> Record {
         Record {

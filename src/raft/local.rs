@@ -119,7 +119,7 @@ impl<C: BasicTypes> LocalNode<C> {
         let id = self.id;
         if self.net.is_refused() {
             Err(format!("the data of node {id} was refused"))
-        } else if !self.is_member() {
+        } else if !self.is_member() || self.net.is_catching_up() {
             Err(self.not_a_member())
         } else {
             Ok(())

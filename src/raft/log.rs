@@ -17,6 +17,7 @@ mod error;
 mod file;
 mod handle;
 mod open;
+mod progress;
 mod receipt;
 mod schema;
 mod seal;
@@ -33,6 +34,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use aqueduct_net::system_clock;
 use bytes::Bytes;
 use openraft::LogId;
 use openraft::entry::RaftEntry;
@@ -47,10 +49,12 @@ pub use self::error::{CorruptionLocation, OpenError};
 use self::file::{Db, LogFile};
 pub(crate) use self::handle::LogHandle;
 use self::open::Contents;
+use self::progress::Progress;
 use self::seal::unseal;
 use self::writer::{CommitTimes, Completion, Job, WriteObserver, Writer};
 use super::PeerIdentity;
 use crate::durable::{DiskFailure, OpenDatabase};
+use crate::ledger::Ledger;
 use crate::types::StandardTypes;
 
 /// Settings for a [`RedbLog`].
@@ -149,6 +153,11 @@ struct State<C: StandardTypes> {
     contents: Contents<C>,
     /// The size in bytes of the entries that are not yet written.
     backlog: usize,
+    progress: Progress,
+    /// The encoded ID of this node.
+    node: Bytes,
+    /// The latest [`Ledger::catches_up_to`].
+    catches_up_to: Option<u64>,
     /// The write of the committed index, which joins a later transaction. It must not reach the disk
     /// before the write with this number, which may hold the committed entries.
     deferred: Option<(u64, Write)>,
@@ -199,8 +208,11 @@ impl<C: StandardTypes> RedbLog<C> {
         let failed = DiskFailure::default();
         let db = OpenDatabase::new(db, name.clone(), failed.clone());
         let state = State {
+            catches_up_to: contents.ledger.as_ref().and_then(Ledger::catches_up_to),
             contents,
             backlog: 0,
+            progress: Progress::default(),
+            node: identity.node.clone(),
             deferred: None,
             name,
             failed,
@@ -280,6 +292,21 @@ impl<C: StandardTypes> RedbLog<C> {
         self.lock().failed.get()
     }
 
+    /// Returns for how long writes have been waiting without any of them completing. It is zero while
+    /// none is waiting.
+    pub fn disk_wait(&self) -> Duration {
+        self.lock().disk_wait().unwrap_or_default()
+    }
+
+    /// If the node was readmitted and has not caught up, returns the encoded IDs of the nodes that it
+    /// knew when the log was opened. Its own memberships are then outdated.
+    pub(crate) fn peers_while_catching_up(&self) -> Vec<Vec<u8>> {
+        let state = self.lock();
+        let ledger = state.contents.ledger.iter();
+        let ledger = ledger.filter(|_| state.is_catching_up());
+        ledger.flat_map(|it| it.peers.keys().cloned()).collect()
+    }
+
     /// Returns a handle to [`RedbLog::failure`] that can be awaited, and outlives the log.
     #[doc(hidden)]
     pub fn disk_failure(&self) -> DiskFailure {
@@ -298,7 +325,10 @@ impl<C: StandardTypes> RedbLog<C> {
     ) -> io::Result<()> {
         let mut order = lock(&self.shared.order);
         let number = *order + 1;
-        let (write, done) = change(&mut self.lock(), number)?;
+        let mut state = self.lock();
+        let (write, done) = change(&mut state, number)?;
+        state.progress.on_queued(number, system_clock::now());
+        drop(state);
         *order = number;
         self.shared.writer.submit(Job {
             number,
@@ -368,10 +398,27 @@ impl<C: StandardTypes> RedbLog<C> {
 }
 
 impl<C: StandardTypes> State<C> {
+    fn disk_wait(&self) -> Option<Duration> {
+        let wait = self.progress.wait(system_clock::now());
+        wait.filter(|_| self.failed.get().is_none())
+    }
+
     fn check(&self) -> io::Result<()> {
         self.failed
             .get()
             .map_or(Ok(()), |why| Err(io::Error::other(why)))
+    }
+
+    /// Returns the number of entries that are known to be committed, including purged ones.
+    fn committed_entries(&self) -> u64 {
+        let contents = &self.contents;
+        let committed = next(&contents.committed).max(next(&contents.purged));
+        committed.min(next(&contents.last))
+    }
+
+    /// Returns whether this node was readmitted, and has not caught up.
+    fn is_catching_up(&self) -> bool {
+        self.catches_up_to > Some(self.committed_entries())
     }
 
     /// Stops the log because an entry cannot be read back, and returns the message.
@@ -416,7 +463,9 @@ impl<C: StandardTypes> State<C> {
 
 impl<C: StandardTypes> WriteObserver for Mutex<State<C>> {
     fn on_written(&self, number: u64) {
-        lock(self).contents.tail.on_durable(number);
+        let mut state = lock(self);
+        state.contents.tail.on_durable(number);
+        state.progress.on_written(number, system_clock::now());
     }
 
     fn on_failed(&self, why: &str) {

@@ -19,11 +19,13 @@ mod quorum;
 mod schema;
 mod shared_settings;
 mod snapshot;
+mod stalled_disk;
 mod votes;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -235,6 +237,7 @@ impl<C: NetTypes> RaftNetBuilder<C> {
             addresses: Mutex::new(BTreeMap::new()),
             awaited: Mutex::default(),
             guard: Mutex::new(QuorumGuard::new(self.settings.election_max)),
+            gives_way: AtomicBool::new(false),
             quorum: Mutex::new(None),
             peers: Mutex::new(BTreeMap::new()),
             clock,
@@ -315,6 +318,12 @@ impl<C: NetTypes> RaftNetBuilder<C> {
 /// With an RTT of at least 5 ms, the leader sends new entries while earlier ones are in flight, so a
 /// write takes about one round trip. Heartbeats continue however long an append takes.
 ///
+/// # A stalled disk
+///
+/// A leader stops sending, so that the others elect a new one, if its [log](RaftNetBuilder::log) has
+/// completed no write for three maximum election timeouts, plus four times as long as a quorum of the
+/// other voters needs for a sync. Without such a quorum, it keeps leading.
+///
 /// # Snapshots
 ///
 /// A snapshot is one checksummed stream, with no time limit while it progresses. Do not keep it only in
@@ -344,7 +353,7 @@ impl<C: NetTypes> RaftNetBuilder<C> {
 /// | The peer cannot store a snapshot | `Network`, after a pause | Set [`PeerHealth::problem`] |
 /// | A snapshot is cancelled | `Closed` | The receiver discards it |
 /// | A snapshot stalls for `max(soft_ttl, 10 s)` | `Timeout` | |
-/// | This leader has no quorum | `Unreachable` | Send nothing |
+/// | This leader has no quorum, or gives way | `Unreachable` | Send nothing |
 pub struct RaftNet<C: NetTypes> {
     shared: Arc<Shared<C>>,
 }
@@ -356,6 +365,8 @@ pub(super) struct Shared<C: NetTypes> {
     pub(super) settings: Settings,
     clock: TaskClock,
     guard: Mutex<QuorumGuard>,
+    /// Whether this leader sends nothing, because its disk has stalled.
+    gives_way: AtomicBool,
     /// The quorum status from this node's Raft metrics, once Raft is running.
     quorum: Mutex<Option<Quorum<C>>>,
     peers: Mutex<BTreeMap<C::NodeId, Arc<Peer>>>,
@@ -501,11 +512,11 @@ impl<C: NetTypes> RaftNet<C> {
         }
     }
 
-    /// Returns false on a leader that has lost its quorum, which should reject reads and writes at
-    /// once. So should a node whose data is [refused](RaftNet::refused).
+    /// Returns false on a leader that has lost its quorum or [gives way](RaftNet#a-stalled-disk),
+    /// which should reject reads and writes at once. So should a node whose data is
+    /// [refused](RaftNet::refused).
     pub fn has_quorum(&self) -> bool {
-        self.shared.may_send();
-        !self.is_refused() && lock(&self.shared.guard).has_quorum()
+        self.shared.may_send() && !self.is_refused() && lock(&self.shared.guard).has_quorum()
     }
 
     /// Returns the time that this node adds to its profile's quorum timeout, because it has
@@ -576,7 +587,7 @@ impl<C: NetTypes> Shared<C> {
         lock(&self.quorum).as_ref()?.monitor.matched(id)
     }
 
-    /// Returns whether the quorum guard lets this node send as a leader.
+    /// Returns whether this node may send as a leader.
     fn may_send(&self) -> bool {
         let since_quorum = {
             let mut quorum = lock(&self.quorum);
@@ -585,6 +596,7 @@ impl<C: NetTypes> Shared<C> {
         };
         let extension = self.latency.quorum_extension();
         lock(&self.guard).may_send_extended(self.clock.now(), since_quorum, extension)
+            && !self.gives_way.load(Ordering::Relaxed)
     }
 
     /// Returns the connections to a node, and replaces them if its address has changed.

@@ -26,6 +26,7 @@ use crate::local::BasicTypes;
 use crate::log::RedbLog;
 use crate::private::private_file;
 use crate::snapshots::CURRENT;
+use crate::types::StandardTypes;
 
 /// The log, within a node's directory.
 pub const LOG: &str = "log.redb";
@@ -190,6 +191,9 @@ pub async fn recover<R: Restorable>(
         .chain(moved)
         .map(|(id, at)| (*id, at.as_str()))
         .collect();
+    if let Some(log) = &lock {
+        check_later_members(log, &old, lost)?;
+    }
     let ours = Survivor {
         id,
         founding_id,
@@ -207,6 +211,25 @@ pub async fn recover<R: Restorable>(
     fs::remove_file(saved)?;
     restored.not_compared = not_compared;
     Ok((restored, summary))
+}
+
+/// Fails if a node that was replaced, and has not caught up, knows of a member that is neither in its
+/// outdated membership nor `lost`. That member may have the rest of the log.
+fn check_later_members<B, N>(
+    log: &RedbLog<impl StandardTypes>,
+    old: &Addresses,
+    lost: &[u64],
+) -> Result<(), RestoreError<B, N>> {
+    let peers = log.peers_while_catching_up();
+    let mut ids = peers.iter().filter_map(|it| postcard::from_bytes(it).ok());
+    let Some(id) = ids.find(|id| !old.contains_key(id) && !lost.contains(id)) else {
+        return Ok(());
+    };
+    Err(RestoreError::Unchecked {
+        id,
+        address: "an unknown address".into(),
+        why: "this node has not finished copying the log".into(),
+    })
 }
 
 /// Creates the first snapshot of a node's directory, durably.

@@ -32,7 +32,7 @@ use super::settings::Settings;
 use super::wire::has_inconsistent_entries;
 use super::wire::{
     APPEND, APPEND_AHEAD, AppendResponse, Ballot, CAMPAIGN, Fault, FaultKind, Header, IDENTIFY,
-    PRE_VOTE, RELEASED_VOTE, REMOVAL, RESERVE, SCHEMA, SNAPSHOT, VOTE, encode_response,
+    PRE_VOTE, RELEASED_VOTE, REMOVAL, RESERVE, SCHEMA, SNAPSHOT, TIME_SYNC, VOTE, encode_response,
     wire_version,
 };
 use crate::types::{NetTypes, RaftOf};
@@ -197,6 +197,8 @@ impl<C: NetTypes> RaftService<C> {
             let what = "the entries do not follow the previous log ID";
             return Err(Fault::new(FaultKind::Malformed, what));
         }
+        group.check_knows_removal(&request.leader_commit)?;
+        group.update_elections();
         let applied = group.applied_index();
         let mut ids = request.entries.iter().map(|it| it.log_id());
         let ids = [
@@ -303,6 +305,22 @@ impl<C: NetTypes> RaftService<C> {
         removal.await.map_err(fatal)
     }
 
+    /// Returns how many milliseconds a sync takes, if this node could help to elect a leader. The
+    /// sender need not be admitted, because that would need its disk.
+    async fn time_sync(&self, mut body: Bytes) -> Result<u32, Fault> {
+        let group = self.group(&mut body)?;
+        group.check_may_vote()?;
+        if !group.raft.is_initialized().await.map_err(fatal)? {
+            return Err(Fault::new(FaultKind::Fatal, "this node does not take part"));
+        }
+        let Some(identifier) = group.identifier() else {
+            return Ok(0);
+        };
+        let time = identifier.gate.log.time_sync().await;
+        let time = time.map_err(|why| Fault::new(FaultKind::Fatal, why))?;
+        Ok(u32::try_from(time.as_millis()).unwrap_or(u32::MAX))
+    }
+
     /// Takes over the leadership, if the sender is still this node's leader.
     async fn campaign(&self, peer: &Hello, body: Bytes) -> Result<(), Fault> {
         let (group, (vote, _)) = self.request::<(C::Vote, u8)>(peer, body, |it| &it.0)?;
@@ -353,6 +371,7 @@ impl<C: NetTypes> Service for RaftService<C> {
             RESERVE => encode_response(&self.reserve(peer, self.read_body(body).await?)),
             REMOVAL => encode_response(&self.removal(peer, self.read_body(body).await?).await),
             CAMPAIGN => encode_response(&self.campaign(peer, self.read_body(body).await?).await),
+            TIME_SYNC => encode_response(&self.time_sync(self.read_body(body).await?).await),
             SNAPSHOT => encode_response(&self.receive(peer, body).await),
             SCHEMA => self.settings.program.as_ref().ok_or_else(unknown)?.schema(),
             _ => return Err(unknown()),

@@ -50,6 +50,8 @@ pub(crate) const RELEASED_VOTE: u16 = 0x010e;
 /// The bit of HELLO's `features` with which a node announces [`RELEASED_VOTE`] and
 /// [`AppendResponse::ConflictAmong`].
 pub(crate) const V2_FEATURE: u32 = 8;
+/// The method with which a leader whose disk has stalled asks how long a sync takes.
+pub(crate) const TIME_SYNC: u16 = 0x010f;
 
 /// The message version.
 const WIRE_BASE: u16 = 0x0009;

@@ -41,7 +41,7 @@ fn metrics(report: &NodeReport) -> String {
     for (name, help, value) in [
         (
             "healthy",
-            "1 if the node hears a leader or, as the leader, a majority",
+            "1 if the node's disk answers, and it hears a leader or, as the leader, a majority",
             f64::from(report.is_serving),
         ),
         (

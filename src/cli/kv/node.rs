@@ -149,7 +149,7 @@ async fn print_warnings(node: Arc<KvNode>, join: Members, out: Output) {
             .problems
             .iter()
             .filter(|it| it.id == report.status.id);
-        warnings.extend(own.map(|it| format!("this node cannot catch up: {}", it.text)));
+        warnings.extend(own.map(|it| format!("this node has a problem: {}", it.text)));
         if !stored.is_empty() {
             warnings.extend(contradiction(&join, &stored));
         } else if !wait.is_zero() {

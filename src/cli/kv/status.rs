@@ -87,7 +87,7 @@ fn troubles(report: &NodeReport) -> impl Iterator<Item = String> {
     let (id, is_new) = (report.status.id, report.status.nodes.is_empty());
     let problems = report.problems.iter();
     let problems = problems.map(move |it| match it.id == id {
-        true => format!("node {id} cannot catch up: {}", it.text),
+        true => format!("node {id} has a problem: {}", it.text),
         false if is_new => format!(
             "node {id} creates the cluster once node {} answers: {}",
             it.id, it.text

@@ -66,16 +66,12 @@ impl KvClient {
 
     /// Sets the voters, which must already be members. Unlisted voters leave, and learners stay.
     ///
-    /// The leader can be removed only if the other reachable voters form a majority. To go from
-    /// voter 1 to voter 2, go through 1, 2 and 3.
-    ///
     /// The leader makes one change at a time, and the client retries a second one until its
     /// timeout. A change completes even if its client disconnects. If the leader changes too, both
     /// sets of voters are required until the request is repeated.
     ///
     /// # Errors
-    /// [`KvError::Invalid`] if the set is empty, has an unknown node or is mostly unreachable, or
-    /// if it removes a leader that the reachable voters need for a majority.
+    /// [`KvError::Invalid`] if the set is empty, has an unknown node or is mostly unreachable.
     ///
     /// # Cancel safety
     /// As [`KvClient::add_learner`].

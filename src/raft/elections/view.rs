@@ -61,13 +61,15 @@ pub(super) struct View<C: StandardTypes> {
     /// On a leader, the time since a quorum last responded, if one has.
     since_quorum: Option<Duration>,
     is_leader: bool,
+    /// Whether this node is a voter of the latest membership, or of the committed one.
+    is_voter: bool,
     membership: Arc<StoredMembershipOf<C>>,
     timeouts: Timeouts,
 }
 
 impl<C: StandardTypes> View<C> {
     pub(super) async fn of(raft: &Raft<C, impl RaftStateMachine<C>>) -> Result<Self, Fatal<C>> {
-        let (vote, since_contact, is_leader, membership) = raft
+        let (vote, since_contact, is_leader, membership, committed) = raft
             .with_raft_state(|state| {
                 let since_contact = state
                     .vote_last_modified()
@@ -79,18 +81,24 @@ impl<C: StandardTypes> View<C> {
                     since_contact,
                     is_leader,
                     membership,
+                    state.membership_state.committed().clone(),
                 )
             })
             .await?;
         let data = raft.data_metrics().borrow_watched().clone();
         let since_quorum = since_quorum(&raft.server_metrics().borrow_watched(), &data);
+        let id = raft.node_id().clone();
+        // A node may be the only one with the entry that removes it. It then votes for no other, so
+        // it must campaign until that entry is committed (Ongaro's thesis, section 4.2.2).
+        let is_voter = (membership.voter_ids().chain(committed.voter_ids())).any(|it| it == id);
         Ok(View {
-            id: raft.node_id().clone(),
+            id,
             vote,
             last_log: data.last_log,
             since_contact,
             since_quorum,
             is_leader,
+            is_voter,
             membership,
             timeouts: Timeouts::of(raft.config()),
         })
@@ -179,7 +187,7 @@ impl<C: StandardTypes> View<C> {
 
     /// Returns whether this node is a voter and not the leader.
     pub(super) fn may_campaign(&self) -> bool {
-        !self.is_leader && self.membership.voter_ids().any(|id| id == self.id)
+        self.is_voter && !self.is_leader
     }
 
     /// Returns how many voters campaign before this node. The order rotates each term, and excludes
@@ -250,6 +258,7 @@ mod tests {
             since_contact: None,
             since_quorum: None,
             is_leader: false,
+            is_voter: true,
             timeouts: Timeouts {
                 lease: Duration::from_millis(300),
                 campaign: Duration::from_millis(150),

@@ -94,7 +94,7 @@ impl<C: BasicTypes> LocalNode<C> {
             ));
         };
         if !self.is_member() {
-            // A removed leader remains the leader briefly, but openraft accepts no change from it.
+            // A removed leader is about to step down. If it added itself as a learner, it would not.
             return Err(Unserved::NotLeader(None));
         }
         if let Some(exceeded_limit) = exceeded_limit(&members, self.members().nodes().count()) {
@@ -186,24 +186,35 @@ impl<C: BasicTypes> LocalNode<C> {
         let has_moved = self.check_destination(id, &addr, timeout).await?;
         // The new address takes effect before the change is committed, and it may be wrong. The
         // other voters must therefore form a majority without the node that moves.
-        for voters in members.get_joint_config() {
-            let is_unavailable =
-                |voter| voter != self.id && (voter == id || !self.is_reachable(voter));
-            if let Some(unavailable) = still_missing(voters, is_unavailable, timeout).await {
-                return Err(Unserved::Invalid(format!(
-                    "without {unavailable:?}, voters {voters:?} have no majority; bring the others back or add a voter, and try again (a store can also restart with `--readdress`)"
-                )));
-            }
-        }
+        let is_unavailable = |voter| voter != self.id && (voter == id || !self.is_reachable(voter));
+        self.check_majority(is_unavailable, timeout).await?;
         // The followers and their clients could no longer reach a leader that has yet to move. So its
         // successor must make the change.
-        if id == self.id && !has_moved && self.check_leader_removal(timeout).await.is_ok() {
+        let is_unavailable = |voter| voter == id || !self.is_reachable(voter);
+        if id == self.id && !has_moved && self.check_majority(is_unavailable, timeout).await.is_ok()
+        {
             self.hand_over().await;
             self.check_leading()?;
             return Err(Unserved::NotLeader(None));
         }
         let change = ChangeMembers::SetNodes([(id, BasicNode { addr })].into());
         self.change(permit, change).await
+    }
+
+    /// Fails unless the available voters are a quorum.
+    async fn check_majority(
+        &self,
+        is_unavailable: impl Fn(u64) -> bool + Copy,
+        timeout: Duration,
+    ) -> Result<(), Unserved> {
+        for voters in self.members().get_joint_config() {
+            if let Some(unavailable) = still_missing(voters, is_unavailable, timeout).await {
+                return Err(Unserved::Invalid(format!(
+                    "without {unavailable:?}, voters {voters:?} have no majority; bring the others back or add a voter, and try again (a store can also restart with `--readdress`)"
+                )));
+            }
+        }
+        Ok(())
     }
 
     async fn change_voters(
@@ -223,10 +234,6 @@ impl<C: BasicTypes> LocalNode<C> {
             )));
         }
         self.check_caught_up(&voters, timeout).await?;
-        if !voters.contains(&self.id) {
-            self.check_unfinished(&voters)?;
-            self.check_leader_removal(timeout).await?;
-        }
         self.change(permit, ChangeMembers::ReplaceAllVoters(voters))
             .await
     }
@@ -250,40 +257,6 @@ impl<C: BasicTypes> LocalNode<C> {
             {
                 let what = format!("node {id} has rejoined the cluster and has not caught up yet");
                 return Err(Unserved::Invalid(what));
-            }
-        }
-        Ok(())
-    }
-
-    /// Rejects a new set of voters while an unfinished change is removing this leader. Only
-    /// repeating the unfinished change is allowed.
-    ///
-    /// A change takes two log entries. After the first entry of a different change, this leader
-    /// would no longer be a member, and could not propose the second entry.
-    fn check_unfinished(&self, voters: &BTreeSet<u64>) -> Result<(), Unserved> {
-        match self.members().get_joint_config().as_slice() {
-            [_, next] if next != voters && !next.contains(&self.id) => {
-                let what =
-                    format!("the membership change to {next:?} is not finished; repeat it first");
-                Err(Unserved::Invalid(what))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Rejects the removal of this leader unless the other voters can elect a leader without it.
-    ///
-    /// The leader may crash before any other node has the entry that removes it. openraft then lets
-    /// the old leader neither campaign nor vote for nodes that lack that entry (Ongaro's thesis,
-    /// section 4.2.2).
-    async fn check_leader_removal(&self, timeout: Duration) -> Result<(), Unserved> {
-        let id = self.id;
-        for voters in self.members().get_joint_config() {
-            let is_unavailable = |voter| voter == id || !self.is_reachable(voter);
-            if let Some(unavailable) = still_missing(voters, is_unavailable, timeout).await {
-                return Err(Unserved::Invalid(format!(
-                    "cannot remove leader {id}: without {unavailable:?}, voters {voters:?} have no majority to elect another; first add voters or remove unreachable ones"
-                )));
             }
         }
         Ok(())

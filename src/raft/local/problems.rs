@@ -1,6 +1,7 @@
 //! [`Problem`]: what keeps a node from replicating.
 
 use super::{BasicTypes, LocalNode};
+use crate::latency::HUNG_AFTER;
 
 /// Why a member, which may be this node, gets no entries.
 #[derive(Clone, Debug)]
@@ -26,13 +27,19 @@ impl<C: BasicTypes> LocalNode<C> {
             .was_removed()
             .then(|| "it was removed from the cluster".to_owned());
         let (id, is_refused) = (self.id, false);
-        let own = removed.or(self.net.snapshot_problem());
+        let own = (removed.or(self.disk_problem())).or(self.net.snapshot_problem());
         problems.extend(own.map(|text| Problem {
             id,
             is_refused,
             text,
         }));
         problems
+    }
+
+    /// Returns a description if this node's disk hangs.
+    pub fn disk_problem(&self) -> Option<String> {
+        let wait = self.log.disk_wait();
+        (wait >= HUNG_AFTER).then(|| "its disk does not answer".to_owned())
     }
 
     fn peer_problems(&self) -> Vec<Problem> {

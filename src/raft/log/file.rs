@@ -10,7 +10,7 @@ use super::open::record;
 use super::receipt::{Receipt, Serial};
 use super::seal::seal;
 use super::sweep::Sweep;
-use crate::durable::OpenDatabase;
+use crate::durable::{OpenDatabase, before_sync};
 
 /// This much unused space is tolerated without a compaction.
 const SLACK_BYTES: u64 = 16 << 20;
@@ -110,6 +110,7 @@ impl LogFile {
             };
             return disk::commit(&db, writes, mode, sweep);
         };
+        before_sync(&on_disk.path);
         on_disk.serial.commit += 1;
         let serial = serial_record(on_disk.serial)?;
         let writes: Vec<_> = writes.collect();

@@ -3,7 +3,9 @@
 use std::panic::RefUnwindSafe;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
+use aqueduct_net::system_clock;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
@@ -23,7 +25,7 @@ pub(super) const LEDGER_VERSION: u16 = 1;
 /// The format version that precedes the stored refusal.
 pub(super) const REFUSAL_VERSION: u16 = 1;
 
-type Saved = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
+type Saved<T = ()> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
 
 /// A handle to a log that does not keep its file open.
 pub(crate) trait LogHandle: Send + Sync + RefUnwindSafe {
@@ -43,6 +45,10 @@ pub(crate) trait LogHandle: Send + Sync + RefUnwindSafe {
     fn save_refusal(&self, refusal: &Refusal) -> Saved;
     /// Reports the duration of each durable commit from now on.
     fn report_commits(&self, latency: Arc<Latency>);
+    /// As [`RedbLog::disk_wait`].
+    fn disk_wait(&self) -> Duration;
+    /// Returns the duration of the sync in progress, or else of a new one.
+    fn time_sync(&self) -> Saved<Duration>;
     /// Returns the handle through which the log reports that it has failed.
     fn disk_failure(&self) -> DiskFailure;
 }
@@ -64,14 +70,17 @@ impl<C: StandardTypes> RedbLog<C> {
 
 impl<C: StandardTypes> WeakLog<C> {
     fn save_meta(&self, name: &'static str, value: &impl Serialize) -> Saved {
+        self.write(seal(value).map(|sealed| Write::Meta {
+            name,
+            sealed,
+            durable: true,
+        }))
+    }
+
+    fn write(&self, write: Result<Write, String>) -> Saved {
         let (done, result) = oneshot::channel();
-        let submitted = seal(value).and_then(|sealed| {
+        let submitted = write.and_then(|write| {
             let shared = self.log.upgrade().ok_or("the log is closed")?;
-            let write = Write::Meta {
-                name,
-                sealed,
-                durable: true,
-            };
             let done = Box::new(move |result| _ = done.send(result));
             let log = RedbLog {
                 shared,
@@ -98,13 +107,12 @@ impl<C: StandardTypes> LogHandle for WeakLog<C> {
     }
 
     fn progress(&self) -> (LogPosition, bool) {
-        let contents = &lock(&self.state).contents;
-        let committed = next(&contents.committed).max(next(&contents.purged));
+        let state = lock(&self.state);
         let position = LogPosition {
-            entries: committed.min(next(&contents.last)),
-            ..contents.end()
+            entries: state.committed_entries(),
+            ..state.contents.end()
         };
-        (position, next(&contents.last) > 1)
+        (position, next(&state.contents.last) > 1)
     }
 
     fn committed_bytes_from(&self, index: u64) -> u64 {
@@ -114,6 +122,7 @@ impl<C: StandardTypes> LogHandle for WeakLog<C> {
     }
 
     fn save(&self, ledger: &Ledger) -> Saved {
+        lock(&self.state).catches_up_to = ledger.catches_up_to();
         self.save_meta(disk::LEDGER, &(LEDGER_VERSION, ledger))
     }
 
@@ -129,6 +138,20 @@ impl<C: StandardTypes> LogHandle for WeakLog<C> {
         if let Some(log) = self.log.upgrade() {
             log.times.latency.get_or_init(|| latency);
         }
+    }
+
+    fn disk_wait(&self) -> Duration {
+        lock(&self.state).disk_wait().unwrap_or_default()
+    }
+
+    fn time_sync(&self) -> Saved<Duration> {
+        let (waited, begun) = (lock(&self.state).disk_wait(), system_clock::now());
+        // A sweep only queues behind the sync, so that a slow disk gets no further one.
+        let written = self.write(Ok(waited.map_or(Write::Barrier, |_| Write::Sweep)));
+        Box::pin(async move {
+            written.await?;
+            Ok(waited.unwrap_or_default() + (system_clock::now() - begun))
+        })
     }
 
     fn disk_failure(&self) -> DiskFailure {

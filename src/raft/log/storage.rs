@@ -8,17 +8,22 @@ use bytes::Bytes;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::alias::LogIdOf;
+use openraft::vote::RaftLeaderId;
 use openraft::{OptionalSend, RaftLogReader};
 
 use super::disk::{self, Write};
 use super::seal::{seal, seal_checked};
 use super::{RedbLog, State, lock, next, writer};
+use crate::history::encode_id;
 use crate::types::StandardTypes;
 
 /// The byte limit of one read for a lagging follower. The first entry is returned at any size.
 const READ_BYTES_MAX: usize = 1 << 20;
 /// `append` waits for the disk while more than this many bytes are unwritten.
 const BACKLOG_BYTES_MAX: usize = 2 * writer::BATCH_BYTES_MAX;
+
+const PREMATURE_CAMPAIGN: &str = "this node was readmitted, and campaigns before it has caught up; \
+    use `RaftProfile::growing_config`, and `elections` with a transport that forwards `may_campaign`";
 
 impl<C: StandardTypes> RaftLogReader<C> for RedbLog<C> {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
@@ -67,7 +72,11 @@ impl<C: StandardTypes> RaftLogStorage<C> for RedbLog<C> {
 
     async fn save_vote(&mut self, vote: &C::Vote) -> io::Result<()> {
         let sealed = seal_checked(vote);
-        self.write(|_| {
+        self.write(|state| {
+            // `elections` and `RaftService` keep the usual timers from getting here.
+            if state.is_catching_up() && encode_id(vote.leader_id().node_id()) == state.node {
+                return Err(PREMATURE_CAMPAIGN.to_owned());
+            }
             Ok(Write::Meta {
                 name: disk::VOTE,
                 sealed: sealed?,

@@ -242,6 +242,11 @@ impl Connection {
         }
     }
 
+    /// Opens a separate connection, on which neither node checks the other's data.
+    pub(super) async fn unchecked(&self) -> Result<RpcClient, String> {
+        self.target.clone().handshake().await
+    }
+
     pub(super) fn open_client(&self) -> Option<RpcClient> {
         match &*self.phase.borrow() {
             Phase::Open(client, _) => Some(client.clone()),

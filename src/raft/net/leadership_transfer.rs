@@ -5,15 +5,17 @@
 
 use std::cmp::Reverse;
 
-use openraft::ServerState;
-use openraft::type_config::alias::VoteOf;
-use openraft::vote::RaftVote;
+use openraft::raft::VoteRequest;
+use openraft::type_config::alias::{LogIdOf, VoteOf};
+use openraft::vote::{RaftLeaderId, RaftVote};
+use openraft::{ServerState, Vote};
 use tokio::time::timeout;
 
 use super::failure::Failure;
 use super::peer::{Class, Peer};
 use super::votes::Retried;
 use super::{RaftNet, Shared};
+use crate::lease::replaced_lease;
 use crate::monitor::Monitor;
 use crate::types::{NetTypes, NodeAddr, RaftOf};
 use crate::wire::CAMPAIGN;
@@ -25,6 +27,9 @@ impl<C: NetTypes> RaftNet<C> {
     /// is `None` if this node is not the leader, or if no successor is elected in time. A successor
     /// has two election timeouts to get this node's vote, and two more to become the leader. Each
     /// is the maximum election timeout plus [its extension](RaftNet::timeout_extension).
+    ///
+    /// With a fixed [`RaftProfile::config`](crate::RaftProfile::config), this node steps down before
+    /// the successor campaigns, so that reads by its lease stay correct.
     ///
     /// # Cancel safety
     /// An election that has started continues.
@@ -45,7 +50,7 @@ impl<C: NetTypes> RaftNet<C> {
         };
         tokio::select! {
             successor = elected => successor,
-            () = self.nominate_while_leading(&monitor) => None,
+            () = self.nominate_while_leading(raft, &monitor) => None,
         }
     }
 
@@ -53,7 +58,7 @@ impl<C: NetTypes> RaftNet<C> {
     ///
     /// A successor that has accepted gets an election timeout to win. This node still appears to
     /// lead while it stores its vote, and a second successor would compete with the first.
-    async fn nominate_while_leading(&self, monitor: &Monitor<C>) {
+    async fn nominate_while_leading(&self, raft: &RaftOf<C>, monitor: &Monitor<C>) {
         let settings = &self.shared.settings;
         loop {
             let is_ready = |data: &_| !self.successors(monitor, data).is_empty();
@@ -62,6 +67,9 @@ impl<C: NetTypes> RaftNet<C> {
             let vote = VoteOf::<C>::from_leader_id(server.vote.leader_id, true);
             let mut delay = settings.heartbeat;
             for (id, node) in self.successors(monitor, &data) {
+                if !release_lease(raft, &vote, &id, &data.last_log).await {
+                    break;
+                }
                 let peer = self.shared.peer(&id, &node.addr());
                 if self.shared.nominate(&peer, &vote).await.is_ok() {
                     delay = settings.election_max + self.timeout_extension();
@@ -91,6 +99,26 @@ impl<C: NetTypes> RaftNet<C> {
         let with_node = |id: C::NodeId| Some((id.clone(), members.get_node(&id)?.clone()));
         voters.into_iter().filter_map(with_node).collect()
     }
+}
+
+/// Ends the lease with which the leader of `vote` may serve `ReadPolicy::LeaseRead`, because the
+/// successor's requests end the followers' part of it. The leader does that by voting for the
+/// successor first. Returns false if it has newer entries than `last_log`, and still leads.
+async fn release_lease<C: NetTypes>(
+    raft: &RaftOf<C>,
+    vote: &C::Vote,
+    successor: &C::NodeId,
+    last_log: &Option<LogIdOf<C>>,
+) -> bool {
+    if replaced_lease(raft.config()).is_some() {
+        return true;
+    }
+    let ballot = Vote::new(vote.leader_id().term() + 1, successor.clone());
+    let request = VoteRequest {
+        leadership_transfer_from: Some(vote.clone()),
+        ..VoteRequest::new(ballot, last_log.clone())
+    };
+    raft.vote(request).await.is_ok_and(|it| it.vote != *vote)
 }
 
 impl<C: NetTypes> Shared<C> {

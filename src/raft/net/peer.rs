@@ -26,7 +26,7 @@ use super::lock;
 
 /// How long a peer that still acknowledges packets may take to respond to a vote request or
 /// heartbeat (a call on the control connection).
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection counts as unresponsive only after this many RTTs without a packet from the peer.
 /// That leaves time for a retransmission.
 const SILENT_RTTS: u32 = 4;

@@ -11,9 +11,10 @@ use openraft::ServerState;
 use tokio::task::JoinSet;
 
 use super::peer::{Class, Peer};
-use super::{RaftNet, Shared, lock};
+use super::{RaftNet, Shared, lock, stalled_disk};
 use crate::admission::Activity;
-use crate::gate::{Gate, encode_id};
+use crate::gate::Gate;
+use crate::history::encode_id;
 use crate::identify::Identifier;
 use crate::monitor::Monitor;
 use crate::refusal::Refusal;
@@ -55,6 +56,11 @@ impl<C: NetTypes> RaftNet<C> {
         self.shared.gate().is_some_and(Gate::is_refused)
     }
 
+    /// Returns whether this node was readmitted, and has not caught up.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        !self.shared.may_vote()
+    }
+
     /// Returns whether the process that sent this HELLO has been admitted as a peer.
     ///
     /// Check it before trusting a node's response to a call of your own, such as a read index.
@@ -66,6 +72,12 @@ impl<C: NetTypes> RaftNet<C> {
     ///
     /// Call it on the leader after the removal is committed, and then add the node as a learner.
     /// Make it a voter only once [`RaftNet::may_promote`] allows it.
+    ///
+    /// openraft forbids reusing an ID, because the new node passes through each past membership, and
+    /// may be a quorum in one of them. So until the node has the entry that removed it, it neither
+    /// votes nor campaigns, and it follows only a leader that has committed that entry. If you start
+    /// an election on it yourself, its log refuses the vote, and Raft stops. openraft's own timer can
+    /// do that right after `Raft::new`, unless `enable_elect` is off.
     ///
     /// # Errors
     /// If the log cannot be written.
@@ -144,7 +156,7 @@ impl<C: NetTypes> Shared<C> {
 
 /// While this node leads, distributes its records of the nodes' data directories (the ledger) to
 /// its peers. Shuts Raft down if a peer refuses this node's data, or if the log fails. openraft
-/// would notice that only at its next write.
+/// would notice that only at its next write. Gives up the leadership if the disk stalls.
 pub(super) async fn supervise<C: NetTypes>(
     net: RaftNet<C>,
     identifier: Arc<Identifier>,
@@ -152,6 +164,7 @@ pub(super) async fn supervise<C: NetTypes>(
 ) {
     tokio::select! {
         () = gossip(&net.shared, &identifier, &raft) => {}
+        never = stalled_disk::watch(&net.shared, &*identifier.gate.log, Monitor::of(&raft)) => match never {},
         _ = net.refused() => drop(raft.shutdown().await),
         _ = net.shared.log_failure.wait() => drop(raft.shutdown().await),
     }

@@ -123,4 +123,8 @@ impl<C: NetTypes> PreVoteTransport<C> for RaftNet<C> {
     fn election_extension(&self) -> Duration {
         self.shared.latency.election_extension()
     }
+
+    fn may_campaign(&self) -> bool {
+        self.shared.may_vote()
+    }
 }

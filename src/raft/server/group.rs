@@ -1,15 +1,16 @@
 //! [`Group`]: one Raft group, and the checks that its requests must pass.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aqueduct_rpc::msg::Hello;
-use openraft::LogId;
 use openraft::type_config::alias::LogIdOf;
 use openraft::vote::RaftCommittedLeaderId;
+use openraft::{LogId, LogIdOptionExt};
 use tokio::task::JoinSet;
 
 use super::follower::Follower;
+use crate::elections::BuiltinElectionsOff;
 use crate::identify::Identifier;
 use crate::monitor::Monitor;
 use crate::refusal::RefusalCause;
@@ -28,6 +29,8 @@ pub(super) struct Group<C: NetTypes> {
     pub(super) follower: Arc<Follower>,
     pub(super) monitor: Monitor<C>,
     protection: Option<Protection>,
+    /// It is `Some` while this node catches up after its readmission.
+    elections_off: Mutex<Option<BuiltinElectionsOff<C, C::Machine>>>,
 }
 
 impl<C: NetTypes> Group<C> {
@@ -36,12 +39,25 @@ impl<C: NetTypes> Group<C> {
         protection: Option<Protection>,
         follower: Arc<Follower>,
     ) -> Arc<Self> {
-        Arc::new(Group {
+        let group = Group {
             monitor: Monitor::of(&raft),
             raft,
             follower,
             protection,
-        })
+            elections_off: Mutex::default(),
+        };
+        group.update_elections();
+        Arc::new(group)
+    }
+
+    /// Keeps openraft's own timer off while this node catches up. Call it before Raft gets entries or
+    /// a snapshot, because the only voter of a membership elects itself at once.
+    pub(super) fn update_elections(&self) {
+        let mut off = (self.elections_off.lock()).unwrap_or_else(PoisonError::into_inner);
+        match self.check_may_vote() {
+            Ok(()) => *off = None,
+            Err(_) => _ = off.get_or_insert_with(|| BuiltinElectionsOff::new(&self.raft)),
+        }
     }
 
     pub(super) fn identifier(&self) -> Option<&Identifier> {
@@ -72,10 +88,19 @@ impl<C: NetTypes> Group<C> {
 
     pub(super) fn check_may_vote(&self) -> Result<(), Fault> {
         match self.identifier() {
-            Some(identifier) if !identifier.gate.may_vote() => Err(Fault::new(
-                FaultKind::CatchingUp,
-                "this node is catching up",
-            )),
+            Some(identifier) if !identifier.gate.may_vote() => Err(catching_up()),
+            _ => Ok(()),
+        }
+    }
+
+    /// While this node catches up, fails for a leader that has not committed its removal. Such a
+    /// leader has been deposed, but this node has forgotten that, and would complete its quorum.
+    pub(super) fn check_knows_removal(&self, commit: &Option<LogIdOf<C>>) -> Result<(), Fault> {
+        let needed = self
+            .identifier()
+            .and_then(|it| it.gate.read(|identity| identity.ledger.catches_up_to()));
+        match needed {
+            Some(needed) if commit.next_index() < needed => Err(catching_up()),
             _ => Ok(()),
         }
     }
@@ -107,6 +132,10 @@ impl<C: NetTypes> Group<C> {
         }
         Err(Fault::new(FaultKind::Fatal, RefusalCause::Diverged))
     }
+}
+
+fn catching_up() -> Fault {
+    Fault::new(FaultKind::CatchingUp, "this node is catching up")
 }
 
 /// Returns whether no log can contain both entries, given that terms never decrease along a log.

@@ -107,6 +107,7 @@ impl<C: NetTypes> RaftService<C> {
         tracing::debug!(%meta, "received a snapshot");
         snapshot.shutdown().await.map_err(unstored)?;
         group.follower.on_progress();
+        group.update_elections();
         let installed = raft.install_full_snapshot(vote, Snapshot { meta, snapshot });
         installed
             .await

@@ -6,7 +6,6 @@ use std::time::Duration;
 use aqueduct_kv::{ClientConfig, Consistency, KvClient, KvError, Limits};
 use aqueduct_testkit::tier;
 use openraft::RaftMetrics;
-use openraft::async_runtime::WatchReceiver;
 
 use crate::kv::cluster::{CLUSTER, Cluster, STEP_TIMEOUT, run};
 use crate::kv::mode;
@@ -201,25 +200,14 @@ async fn one_voter_and_a_learner() -> (Cluster, KvClient, u64) {
     (cluster, client, voter)
 }
 
-/// The other voters must form a majority without the leader. If they did not, a crash of the leader
-/// during its removal would prevent all elections, as `sim::members` shows.
 #[test]
-fn removing_the_leader_requires_a_remaining_majority() {
+fn the_only_voter_can_be_exchanged_for_a_learner() {
     run(async {
-        let (mut cluster, client, voter) = one_voter_and_a_learner().await;
-        let refused = client.change_membership(vec![4]).await;
-        assert!(
-            matches!(&refused, Err(KvError::Invalid(why)) if why.contains("cannot remove leader")),
-            "{refused:?}"
-        );
-        cluster.start_node(5).await;
-        let address = cluster.addresses[&5].to_string();
-        client.add_learner(5, &address).await.unwrap();
-        client.change_membership(vec![voter, 4, 5]).await.unwrap();
-        let client = cluster.client().await;
-        cluster.nodes[&5].store().wait_applied(client.token()).await;
+        let (cluster, client, _) = one_voter_and_a_learner().await;
         client.change_membership(vec![4]).await.unwrap();
+        let client = cluster.client().await;
         client.put("a", "2").await.unwrap();
+        assert_eq!(cluster.nodes[&4].status().voters, [4]);
     });
 }
 
@@ -259,33 +247,25 @@ fn cancelled_membership_change_still_completes() {
     });
 }
 
-/// The change that removes the leader has written only the first of its two log entries. If a
-/// different change were accepted now, its first entry would complete the removal. openraft would
-/// then fail an assertion when the removed leader proposed that change's second entry.
+/// The change that removes the leader has written only the first of its two log entries. The first
+/// entry of the next change completes that removal.
 #[test]
-fn pending_leader_removal_blocks_other_membership_changes() {
+fn another_change_can_follow_a_half_done_removal_of_the_leader() {
     run(async {
         let cluster = Cluster::start().await;
         let client = cluster.client().await;
-        let leader = &cluster.nodes[&cluster.leader().await];
-        let before = leader.status();
-        let others: Vec<u64> = (1..=3).filter(|id| *id != before.id).collect();
-        let stay = vec![others[0]];
+        let id = cluster.leader().await;
+        let others: Vec<u64> = (1..=3).filter(|it| *it != id).collect();
         // Polling the change once proposes only its first entry.
         tokio::select! {
             biased;
-            _ = leader.raft().change_membership(stay.clone(), false) => {}
+            _ = cluster.nodes[&id].raft().change_membership([others[0]], false) => {}
             () = std::future::ready(()) => {}
         }
         client.put("a", "1").await.unwrap();
-        let is_unfinished = is_joint(&leader.raft().metrics().borrow_watched());
-        let refused = client.change_membership(vec![others[1]]).await;
-        // On a busy machine, another node may be the leader by now.
-        if is_unfinished && leader.status().term == before.term {
-            assert!(matches!(refused, Err(KvError::Invalid(_))), "{refused:?}");
-            client.change_membership(stay).await.unwrap();
-        }
+        client.change_membership(vec![others[1]]).await.unwrap();
         client.put("a", "2").await.unwrap();
+        assert_eq!(cluster.nodes[&others[1]].status().voters, [others[1]]);
     });
 }
 

@@ -37,11 +37,24 @@ pub(crate) fn profile() -> RaftProfile {
     RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(120))
 }
 
-fn config(profile: &RaftProfile) -> Arc<Config> {
+/// What starts a node's elections.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum Timer {
+    /// `elections`, with timeouts that grow.
+    Elections,
+    /// openraft's own timer, with fixed timeouts and a leader lease.
+    Builtin,
+}
+
+fn config(profile: &RaftProfile, timer: Timer) -> Arc<Config> {
+    let config = match timer {
+        Timer::Elections => profile.growing_config("test"),
+        Timer::Builtin => profile.config("test"),
+    };
     Arc::new(Config {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
-        ..profile.growing_config("test").unwrap()
+        ..config.unwrap()
     })
 }
 
@@ -106,6 +119,10 @@ impl PreVoteTransport<Types> for CutNet {
 
     fn election_extension(&self) -> Duration {
         self.net.election_extension()
+    }
+
+    fn may_campaign(&self) -> bool {
+        self.net.may_campaign()
     }
 }
 
@@ -211,6 +228,18 @@ impl Node {
         is_protected: bool,
         profile: &RaftProfile,
     ) -> Node {
+        let timing = (profile, Timer::Elections);
+        Node::start_with_timer(id, addr, disk, cuts, is_protected, timing).await
+    }
+
+    pub(crate) async fn start_with_timer(
+        id: u64,
+        addr: Option<SocketAddr>,
+        disk: FaultyDisk,
+        cuts: &Cuts,
+        is_protected: bool,
+        (profile, timer): (&RaftProfile, Timer),
+    ) -> Node {
         let endpoint = bind(addr).await;
         let addr = endpoint.local_addr().unwrap();
         let listener = endpoint.listen().unwrap();
@@ -230,11 +259,13 @@ impl Node {
             cuts: cuts.clone(),
         };
         let transport = cut_net.clone();
-        let raft = Raft::new(id, config(profile), cut_net, log, machine.clone());
+        let raft = Raft::new(id, config(profile, timer), cut_net, log, machine.clone());
         let raft = raft.await.unwrap();
         let server = net.serve(listener, raft.clone());
         let mut election_task = JoinSet::new();
-        election_task.spawn(elections(raft.clone(), transport, id));
+        if timer == Timer::Elections {
+            election_task.spawn(elections(raft.clone(), transport, id));
+        }
         Node {
             id,
             addr,

@@ -16,12 +16,13 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::impls::ProgressResponder;
 use openraft::raft::VoteResponse;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
-use openraft::{BasicNode, ServerState, Vote};
+use openraft::{BasicNode, ReadPolicy, ServerState, Vote};
 use tokio::time::{sleep, timeout};
 
 use crate::raft::cluster::{cluster, leader, write};
 use crate::raft::faulty_disk::FaultyDisk;
-use crate::raft::node::{Cuts, Node, STEP_TIMEOUT};
+use crate::raft::node::{Cuts, Node, STEP_TIMEOUT, Timer, profile};
+use crate::raft::slow::members;
 use crate::raft::store::{content, entry};
 use crate::raft::{Types, block_on, identity};
 
@@ -217,6 +218,32 @@ fn leadership_is_handed_over_without_an_election_timeout() {
 }
 
 /// A new leader's followers all hold its lease, which its consent must end.
+/// The old leader hears nothing of the election, so only its own step can have ended its lease.
+#[test]
+fn a_leader_that_has_handed_over_serves_no_read_by_its_lease() {
+    block_on(async {
+        let (cuts, mut nodes) = (Cuts::default(), Vec::new());
+        let mut long_lease = profile();
+        long_lease.election_max = STEP_TIMEOUT;
+        for id in 1..=3 {
+            let (disk, timing) = (FaultyDisk::default(), (&long_lease, Timer::Builtin));
+            nodes.push(Node::start_with_timer(id, None, disk, &cuts, true, timing).await);
+        }
+        nodes[0].raft.initialize(members(&nodes)).await.unwrap();
+        write(&nodes, 2, &mut Vec::new()).await;
+        let old = nodes.remove(leader(&nodes).await);
+        let read = || old.raft.ensure_linearizable(ReadPolicy::LeaseRead);
+        read().await.unwrap();
+        nodes.iter().for_each(|it| cuts.cut(it.id, old.id));
+        let mut written = Vec::new();
+        tokio::select! {
+            _ = old.net.hand_over(&old.raft) => panic!("it has heard of its successor"),
+            () = write(&nodes, 1, &mut written) => {}
+        }
+        read().await.unwrap_err();
+    });
+}
+
 #[test]
 fn a_new_leader_hands_over_in_one_election() {
     block_on(async {

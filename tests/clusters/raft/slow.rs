@@ -18,7 +18,7 @@ use crate::raft::node::{Cuts, Node, STEP_TIMEOUT};
 /// A commit takes two syncs, which together are longer than openraft waits for a vote.
 const SLOW_SYNC: Duration = Duration::from_millis(80);
 
-async fn start(id: u64, profile: &RaftProfile, sync: Duration) -> Node {
+pub(crate) async fn start(id: u64, profile: &RaftProfile, sync: Duration) -> Node {
     let disk = FaultyDisk::default();
     let node = Node::start_with_profile(id, None, disk, &Cuts::default(), true, profile).await;
     node.disk.set_sync_time(sync);
@@ -33,7 +33,7 @@ async fn slow_nodes(count: u64) -> Vec<Node> {
     nodes
 }
 
-fn members(nodes: &[Node]) -> BTreeMap<u64, BasicNode> {
+pub(crate) fn members(nodes: &[Node]) -> BTreeMap<u64, BasicNode> {
     let member = |node: &Node| (node.id, BasicNode::new(node.addr));
     nodes.iter().map(member).collect()
 }

@@ -86,8 +86,8 @@ pub struct NodeStatus {
     /// log. The first is 0, and each [`Upgrade`](crate::Upgrade) adds one.
     pub version: usize,
     /// Why this node cannot replicate to a member, unless another node leads. Under its own ID, a node
-    /// reports that it was removed, that it cannot store a snapshot, or that the cluster knows it at
-    /// another address.
+    /// reports that it was removed, that its disk has not answered for 5 s, that it cannot store a
+    /// snapshot, or that the cluster knows it at another address.
     pub problems: BTreeMap<u64, String>,
     /// The members that a node without data waits for. The one with the lowest ID waits for those that
     /// have not answered, and the others wait for it to create the cluster, or for a leader to add them.

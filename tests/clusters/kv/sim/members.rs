@@ -98,11 +98,10 @@ fn r12_membership_changes_under_faults_stay_linearizable() {
     assert!(changes > 0, "the voters have changed");
 }
 
-/// Shows why the store refuses to remove the leader if there are only two voters. The leader
-/// crashes while it alone has the final configuration entry. After its restart it does not
-/// campaign, because that entry removes it, and it does not vote for a node that lacks the entry.
+/// The leader crashes while it alone has the entry that removes it. It votes for no node that lacks
+/// that entry, so with two voters it must campaign itself.
 #[test]
-fn r12_two_node_cluster_stalls_if_leader_crashes_removing_itself() {
+fn r12_cluster_recovers_if_leader_crashes_removing_itself() {
     for nodes in [2, 3] {
         run_scenario(nodes, async |world, _| {
             let leads = leader(&world).await?;
@@ -126,7 +125,7 @@ fn r12_two_node_cluster_stalls_if_leader_crashes_removing_itself() {
             world.kill(leads.id, 0);
             world.heal().await;
             world.run_for(recovery() * 3).await?;
-            assert_eq!(latest_leader(&world).is_some(), nodes == 3);
+            assert!(latest_leader(&world).is_some(), "{nodes} nodes");
             Ok(())
         });
     }

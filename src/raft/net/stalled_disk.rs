@@ -1,0 +1,123 @@
+//! Makes a leader whose disk has stalled give way to voters whose disks work.
+//!
+//! openraft sends heartbeats without waiting for the disk, so the followers would never replace such
+//! a leader. It cannot commit for long, because its state and new connections need the disk too.
+//!
+//! The leader asks the other voters to time a sync. If a quorum without it is much faster, it stops
+//! sending, and they elect a successor. A cluster whose disks are all slow thus keeps its leader, and
+//! so does a cluster of one. No step here waits for this node's disk or its Raft.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use openraft::ServerState;
+use tokio::time::{sleep, timeout};
+
+use super::Shared;
+use super::peer::{Class, Peer, RESPONSE_TIMEOUT};
+use crate::elections::is_quorum;
+use crate::latency::{EXTENSION_FACTOR, HUNG_AFTER};
+use crate::log::LogHandle;
+use crate::monitor::Monitor;
+use crate::types::{NetTypes, NodeAddr};
+use crate::wire::{TIME_SYNC, decode_response};
+
+/// A disk has stalled after this many maximum election timeouts without a completed write. The
+/// followers commit without the leader's disk meanwhile, so a shorter stall is not worth an election.
+const STALL_TIMEOUTS: u32 = 3;
+/// The round trips that opening a connection may take, with a retransmission.
+const HANDSHAKE_RTTS: u32 = 6;
+
+pub(super) async fn watch<C: NetTypes>(
+    shared: &Shared<C>,
+    log: &dyn LogHandle,
+    monitor: Monitor<C>,
+) -> Infallible {
+    let (heartbeat, limit) = (
+        shared.settings.heartbeat,
+        shared.settings.election_max * STALL_TIMEOUTS,
+    );
+    let leads = || monitor.server().state == ServerState::Leader;
+    let is_stalled = || leads() && log.disk_wait() >= limit;
+    let stall_ends = || poll(heartbeat, || !is_stalled());
+    loop {
+        while !is_stalled() {
+            sleep(limit.saturating_sub(log.disk_wait()).max(heartbeat)).await;
+        }
+        let is_outpaced = async {
+            let theirs = quorum_sync_time(shared, log, &monitor).await;
+            let limit = limit + theirs * EXTENSION_FACTOR;
+            poll(heartbeat, || log.disk_wait() >= limit).await;
+        };
+        tokio::select! {
+            () = stall_ends() => continue,
+            () = is_outpaced => {}
+        }
+        let millis = log.disk_wait().as_millis();
+        tracing::warn!("this node's disk has not answered for {millis} ms, so it stops leading");
+        shared.gives_way.store(true, Ordering::Relaxed);
+        // The election must have time to end, even if the disk answers right away.
+        let election = shared.settings.election_max * 2;
+        let _ = timeout(election, poll(heartbeat, || !leads())).await;
+        stall_ends().await;
+        shared.gives_way.store(false, Ordering::Relaxed);
+    }
+}
+
+async fn poll(interval: Duration, is_met: impl Fn() -> bool) {
+    while !is_met() {
+        sleep(interval).await;
+    }
+}
+
+/// Returns how long a sync takes at a quorum that excludes this node. Waits while there is none.
+async fn quorum_sync_time<C: NetTypes>(
+    shared: &Shared<C>,
+    log: &dyn LogHandle,
+    monitor: &Monitor<C>,
+) -> Duration {
+    let members = monitor.server().membership_config.clone();
+    let others = members.voter_ids().filter(|id| *id != shared.id);
+    let mut responses = FuturesUnordered::from_iter(others.filter_map(|id| {
+        let peer = shared.peer(&id, &members.get_node(&id)?.addr());
+        Some(async move { (id, sync_time(shared, log, &peer).await) })
+    }));
+    let (mut working, mut slowest) = (BTreeSet::new(), Duration::ZERO);
+    while let Some((id, time)) = responses.next().await {
+        working.insert(id);
+        slowest = slowest.max(time);
+        if is_quorum::<C>(&members, &working) {
+            return slowest;
+        }
+    }
+    pending().await
+}
+
+/// Returns how long a sync takes at a voter. Waits while that voter cannot vote or write.
+async fn sync_time<C: NetTypes>(shared: &Shared<C>, log: &dyn LogHandle, peer: &Peer) -> Duration {
+    let election_max = shared.settings.election_max;
+    let request = shared.header().request(&()).unwrap_or_default();
+    let limit = election_max * STALL_TIMEOUTS + peer.srtt(Class::Control) * HANDSHAKE_RTTS;
+    loop {
+        // Opening a usual connection would wait for this node's disk.
+        match timeout(limit, peer.connection(Class::Control).unchecked()).await {
+            Ok(Ok(client)) => {
+                let calling = client.call(TIME_SYNC, request.clone());
+                if let Ok(Ok(response)) = timeout(RESPONSE_TIMEOUT, calling).await
+                    && let Ok(Ok(millis)) = decode_response::<u32>(response)
+                {
+                    return Duration::from_millis(millis.into());
+                }
+            }
+            // The others may reach it, and a leader whose disk hangs has nothing to lose.
+            _ if log.disk_wait() >= HUNG_AFTER => return Duration::ZERO,
+            _ => {}
+        }
+        sleep(election_max).await;
+    }
+}

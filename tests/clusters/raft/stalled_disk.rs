@@ -1,0 +1,68 @@
+//! Leaders whose disk stalls.
+
+use std::time::Duration;
+
+use aqueduct_raft::RaftProfile;
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::{sleep, timeout};
+
+use crate::raft::block_on;
+use crate::raft::cluster::{leader, write};
+use crate::raft::node::{Node, STEP_TIMEOUT};
+use crate::raft::slow::{members, start};
+
+/// It is longer than the three election timeouts after which a leader asks the others.
+const STALL: Duration = Duration::from_secs(3);
+
+async fn cluster(count: u64) -> Vec<Node> {
+    let profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(70));
+    let mut nodes = Vec::new();
+    for id in 1..=count {
+        nodes.push(start(id, &profile, Duration::ZERO).await);
+    }
+    nodes[0].raft.initialize(members(&nodes)).await.unwrap();
+    write(&nodes, 2, &mut Vec::new()).await;
+    nodes
+}
+
+#[test]
+fn a_leader_whose_disk_stalls_is_replaced_and_follows_once_it_answers() {
+    for count in [3, 5] {
+        block_on(async {
+            let mut nodes = cluster(count).await;
+            let old = nodes.remove(leader(&nodes).await);
+            let stall = old.disk.stall();
+            old.raft
+                .client_write_ff("early".into(), None)
+                .await
+                .unwrap();
+            write(&nodes, 2, &mut Vec::new()).await;
+            assert!(!old.net.has_quorum() || !old.raft.is_leader());
+            drop(stall);
+            let new = &nodes[leader(&nodes).await];
+            old.wait_for_strings(&new.machine.strings()).await;
+        });
+    }
+}
+
+/// The others of a cluster of two are no quorum.
+#[test]
+fn a_leader_stays_unless_a_quorum_of_the_others_has_faster_disks() {
+    let check = async |count, stalled| {
+        let nodes = cluster(count).await;
+        let at = leader(&nodes).await;
+        let disks = nodes.iter().cycle().skip(at).take(stalled);
+        let stalls = Vec::from_iter(disks.map(|it| it.disk.stall()));
+        let lead = &nodes[at];
+        let term = lead.raft.metrics().borrow_watched().current_term;
+        let writing = lead.raft.client_write("slow".into());
+        let stalling = async {
+            sleep(STALL).await;
+            assert!(lead.net.has_quorum(), "{stalled} of {count}");
+            drop(stalls);
+        };
+        let (written, ()) = tokio::join!(timeout(STEP_TIMEOUT, writing), stalling);
+        assert_eq!(written.unwrap().unwrap().log_id.leader_id.term, term);
+    };
+    block_on(async { _ = tokio::join!(check(1, 1), check(2, 1), check(3, 2), check(3, 3)) });
+}
