@@ -1,13 +1,18 @@
 //! An operator's accidents, for the store, `RaftNode` and the chain.
 //!
-//! Three nodes run on loopback under a supervisor that restarts whatever exits, while long-lived and
-//! new clients read and write. Each round draws [steps](steps::Step) from the seed, and then an
-//! operator does what the messages and the manual say. A node may always refuse to serve, but:
+//! Three to five nodes run on loopback under a supervisor that restarts whatever exits, while long-lived
+//! and new clients read and write. The cluster begins with all nodes, with one, or with a recovery. Each
+//! round is drawn from the seed. It is an outage, in which [steps](steps::Step) stop nodes and mix up
+//! their directories, or a [trouble](trouble::Trouble), in which disks, processes and links fail in the
+//! middle of a procedure. Then an operator does what the messages and the manual say. The claims are:
 //!
 //! 1. No successful answer contradicts an acknowledged write, unless the operator has accepted its
 //!    loss. A restore accepts the loss of the writes after the backup. A recovery accepts the loss of
 //!    writes whose directories were all destroyed.
-//! 2. The advice leads to three working members, which have all other writes.
+//! 2. The advice makes all nodes working members again, which have all other writes.
+//! 3. In a trouble, a write succeeds [in time](interruption::WRITE_TIMEOUT) while a majority of the voters
+//!    runs, is connected and has working disks. A chain needs its control plane, one such member, and
+//!    no member with a slow disk.
 //!
 //! # Accidents that are left out
 //!
@@ -28,19 +33,24 @@
 mod chain;
 mod clients;
 mod driver;
+mod faults;
+mod interruption;
+mod machine;
 mod process;
 mod quorum;
 mod raft_node;
+mod scenes;
 mod site;
 mod steps;
 mod store;
+mod trouble;
 
 use std::sync::Mutex;
 use std::thread;
 
 use aqueduct_testkit::tier;
 
-use self::driver::Operator;
+use self::driver::{Operator, Plan};
 use self::quorum::QuorumOperator;
 use crate::kv::sim::{from_environment, seeds};
 
@@ -69,7 +79,7 @@ fn search<O: Operator>() {
         for _ in 0..at_once {
             scope.spawn(|| {
                 while let Some(seed) = next() {
-                    if !driver::passes::<O>(seed) {
+                    if !driver::passes::<O>(seed, &Plan::draw(seed, tier(2, 4))) {
                         failed.lock().unwrap().push(seed);
                     }
                 }

@@ -15,10 +15,11 @@ use tokio::time::{Instant, sleep};
 
 use super::clients::{CALL_TIMEOUT, Client, Clients, Failed, MARK};
 use super::driver::Operator;
+use super::machine::Machine;
 use super::process::{Advice, Exit, Node, POLL, Process, Published, Settings, Status};
 use super::quorum::Quorum;
 use super::site::Site;
-use super::steps::{IDS, Original};
+use super::steps::{Founding, Original};
 use super::store;
 use crate::kv::cluster::{CLUSTER, number};
 
@@ -56,7 +57,7 @@ impl Node for Replica {
         let (id, control) = (settings.id, vec![settings.control.to_string()]);
         let mut config = NodeConfig::new(CLUSTER, control, CHAIN, id, &settings.directory);
         config.advertise = Some(settings.members[&id].clone());
-        config.snapshot_after_bytes = 4_000;
+        config.snapshot_after_bytes = settings.snapshot_after * 40;
         (config.recover, config.accept_loss) = (settings.recover, settings.accept_loss);
         let starting =
             async { Replica::start(Endpoint::bind(settings.listen).await?, config).await };
@@ -113,19 +114,33 @@ impl Operator for ChainOperator {
         }
     }
 
-    fn target(site: &Site<Replica>) -> Vec<String> {
-        vec![site.settings(1).control.to_string()]
+    fn target(site: &Site<Replica>, _: impl Iterator<Item = u64>) -> Vec<String> {
+        control(site)
+    }
+
+    /// A chain always grows from one replica, and its outages include recoveries.
+    async fn found(&mut self, _: &mut Site<Replica>, _: Founding) {}
+
+    /// The replica that was started first stands in for it.
+    fn leader(_: &Site<Replica>) -> Option<u64> {
+        Some(1)
+    }
+
+    /// CHAIN promises writes while the control plane and one member work, but a slow member delays all
+    /// of them. Only a spared replica is known to be a member: either end of a broken link may leave.
+    fn promises_writes(&self, site: &Site<Replica>, spared: &[u64]) -> bool {
+        spared.iter().any(|id| site.is_sound(*id)) && !site.faults.has_slow_disk()
     }
 
     async fn back_up(&mut self, site: &mut Site<Replica>) -> bool {
         (self.backup, self.down_since) = (site.new_path(), None);
-        store::back_up(Self::target(site), &self.backup).await
+        store::back_up(control(site), &self.backup).await
     }
 
     /// The control plane loses its data. The operator starts a new one, or restores its backup.
     async fn restore(&mut self, site: &mut Site<Replica>) {
         self.control = None;
-        for id in IDS {
+        for id in site.ids() {
             site.kill(id).await;
         }
         let (settings, has_backup) = (control_settings(site), self.random.happens(0.5));
@@ -136,16 +151,16 @@ impl Operator for ChainOperator {
         while has_backup && !delete_record(site).await {
             sleep(POLL).await;
         }
-        for id in IDS {
+        for id in site.ids() {
             site.find_directory(id).await;
         }
-        let with_data = Vec::from_iter(IDS.into_iter().filter(|id| site.mark(*id) > 0));
+        let with_data = Vec::from_iter(site.ids().filter(|id| site.mark(*id) > 0));
         with_data.iter().for_each(|id| site.start(*id));
         while !with_data.iter().any(|id| site.status(*id).is_member) {
             self.recover(site).await;
             sleep(POLL).await;
         }
-        for id in IDS {
+        for id in site.ids() {
             if site.advice(id).is_some() {
                 site.kill(id).await;
             }
@@ -157,13 +172,20 @@ impl Operator for ChainOperator {
         site.kill(id).await;
     }
 
+    /// A replica leaves when it shuts down.
+    async fn leave(&mut self, site: &mut Site<Replica>, ids: &[u64]) {
+        for id in ids {
+            site.stop(*id, true).await;
+        }
+    }
+
     async fn replace(&mut self, site: &mut Site<Replica>, id: u64) {
         site.wipe(id, Original::Destroyed).await;
         site.start(id);
     }
 
     async fn follow_advice(&mut self, site: &mut Site<Replica>) {
-        for id in IDS {
+        for id in site.ids() {
             match site.advice(id) {
                 Some(Advice::Replace) if !site.find_directory(id).await => {
                     site.journal.note(format!("the operator empties node {id}"));
@@ -189,12 +211,12 @@ impl Operator for ChainOperator {
 impl ChainOperator {
     /// Recovers the chain once all replicas with data advise that.
     async fn recover(&mut self, site: &mut Site<Replica>) {
-        let with_data = IDS.into_iter().filter(|id| site.mark(*id) > 0);
+        let with_data = site.ids().filter(|id| site.mark(*id) > 0);
         let advised = with_data.map(|id| match site.advice(id) {
             Some(Advice::Recover { data, loss }) => Some((data, id, loss)),
             _ => None,
         });
-        let is_down = IDS.into_iter().all(|id| !site.status(id).is_member);
+        let is_down = site.ids().all(|id| !site.status(id).is_member);
         let Some(advised) = advised.collect::<Option<Vec<_>>>().filter(|_| is_down) else {
             self.down_since = None;
             return;
@@ -203,7 +225,7 @@ impl ChainOperator {
             return;
         }
         self.down_since = None;
-        for id in IDS {
+        for id in site.ids() {
             if site.find_directory(id).await {
                 return;
             }
@@ -215,13 +237,19 @@ impl ChainOperator {
         site.journal.note(note);
         // The last member may have been the only one with a write.
         if site.destroyed > 0 {
-            let mark = site.best_mark(&IDS).max(site.mark(id));
+            let mark = site
+                .best_mark(&Vec::from_iter(site.ids()))
+                .max(site.mark(id));
             self.clients.accept_loss(mark);
         }
         site.stop(id, true).await;
         site.settings_mut(id).recover = Some(loss);
         site.start(id);
     }
+}
+
+fn control(site: &Site<Replica>) -> Vec<String> {
+    vec![site.settings(1).control.to_string()]
 }
 
 /// Returns the settings of a control plane with a new directory.
@@ -236,12 +264,18 @@ fn control_settings(site: &mut Site<Replica>) -> Settings {
 }
 
 fn start_control(site: &Site<Replica>, settings: Settings) -> Process {
-    let published = Published::<KvNode>::new(None);
-    Process::spawn::<KvNode>(settings, published, Arc::default(), site.journal.clone())
+    let (published, journal) = (Published::<KvNode>::new(None), site.journal.clone());
+    Process::spawn::<KvNode>(
+        settings,
+        Machine::default(),
+        published,
+        Arc::default(),
+        journal,
+    )
 }
 
 async fn delete_record(site: &Site<Replica>) -> bool {
-    match KvClient::connect(ChainOperator::target(site), store::client_config()).await {
+    match KvClient::connect(control(site), store::client_config()).await {
         Ok(client) => client.delete(format!("chain/{CHAIN}/config")).await.is_ok(),
         Err(_) => false,
     }

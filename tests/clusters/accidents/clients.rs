@@ -129,6 +129,30 @@ impl Clients {
         Ok(())
     }
 
+    /// Reads the last acknowledged write and writes, with new clients, until that succeeds once.
+    pub(super) async fn visit<C: Client>(&self, target: &C::Target) {
+        loop {
+            let client = connect::<C>(target).await;
+            let key = self.writes.borrow().acknowledged.last().cloned();
+            if self.read_and_write(&client, key).await.is_ok() {
+                return;
+            }
+            sleep(PAUSE / 2).await;
+        }
+    }
+
+    /// Adds entries to the log, as far as the cluster accepts them.
+    pub(super) async fn fill<C: Client>(target: &C::Target, entries: u64) {
+        let Some(client) = C::connect(target).await else {
+            return;
+        };
+        for value in 0..entries {
+            if client.put("filler", value).await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Reads one of the last acknowledged writes or any, and then writes.
     async fn turn(&self, client: &impl Client, random: &mut Random) -> Result<(), Failed> {
         sleep(PAUSE.mul_f64(random.fraction() * 2.0)).await;
@@ -137,6 +161,14 @@ impl Clients {
             let span = [3, keys.len().max(1)][random.below(2)];
             keys.iter().nth_back(random.below(span)).cloned()
         };
+        self.read_and_write(client, key).await
+    }
+
+    async fn read_and_write(
+        &self,
+        client: &impl Client,
+        key: Option<String>,
+    ) -> Result<(), Failed> {
         if let Some(key) = key {
             self.read(client, &key).await?;
         }

@@ -10,13 +10,13 @@ use tokio::time::{sleep, timeout};
 use super::clients::{Client, Clients};
 use super::process::{Journal, Node, POLL};
 use super::site::{Origin, Site};
-use super::steps::{self, IDS, Step};
+use super::steps::{self, Founding, IDS, Layout, Step};
+use super::trouble::{self, Trouble};
 
 /// A leader collects each node's progress in one second, and passes it on in the next.
 pub(super) const COPY_AGE: Duration = Duration::from_secs(3);
 /// Only a cluster that stays broken takes this long.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
-const ROUNDS: usize = 2;
 
 /// Runs one of the three systems as its messages and its manual say.
 pub(super) trait Operator: Sized {
@@ -26,11 +26,23 @@ pub(super) trait Operator: Sized {
     const UNNOTICED_COPIES: usize;
 
     fn new(site: &mut Site<Self::Node>, clients: Clients, random: Random) -> Self;
-    fn target(site: &Site<Self::Node>) -> <Self::Client as Client>::Target;
+    /// Returns what a client needs that is given these nodes.
+    fn target(
+        site: &Site<Self::Node>,
+        ids: impl Iterator<Item = u64>,
+    ) -> <Self::Client as Client>::Target;
+    /// Creates the cluster, as far as that takes more than starting all nodes.
+    async fn found(&mut self, site: &mut Site<Self::Node>, founding: Founding);
+    fn leader(site: &Site<Self::Node>) -> Option<u64>;
+    /// Returns whether the manual promises writes now. Nothing has happened to the `spared` nodes in
+    /// this round.
+    fn promises_writes(&self, site: &Site<Self::Node>, spared: &[u64]) -> bool;
     /// Returns whether it has succeeded.
     async fn back_up(&mut self, site: &mut Site<Self::Node>) -> bool;
     async fn restore(&mut self, site: &mut Site<Self::Node>);
     async fn remove(&mut self, site: &mut Site<Self::Node>, id: u64);
+    /// Removes nodes that are running.
+    async fn leave(&mut self, site: &mut Site<Self::Node>, ids: &[u64]);
     async fn replace(&mut self, site: &mut Site<Self::Node>, id: u64);
     /// Looks at the nodes, and takes the next step that they advise, if there is one.
     async fn follow_advice(&mut self, site: &mut Site<Self::Node>);
@@ -38,10 +50,37 @@ pub(super) trait Operator: Sized {
     fn is_done(&self) -> bool;
 }
 
+/// All that a seed decides in advance.
+pub(super) struct Plan {
+    pub(super) layout: Layout,
+    pub(super) rounds: Vec<Round>,
+}
+
+pub(super) enum Round {
+    /// Nodes stop, and their directories have accidents.
+    Outage(Vec<Step>),
+    Trouble(Trouble),
+}
+
+impl Plan {
+    /// Outages take every second round on three hosts.
+    pub(super) fn draw(seed: u64, rounds: usize) -> Self {
+        let mut random = Random::stream(seed, 0);
+        let layout = Layout::draw(&mut random);
+        let round = |number| match number % 2 == 1 && layout.hosts == IDS.len() as u64 {
+            true => Round::Outage(steps::draw(&mut random)),
+            false => Round::Trouble(trouble::draw(&mut random)),
+        };
+        let rounds = (0..rounds).map(round).collect();
+        Plan { layout, rounds }
+    }
+}
+
 /// Runs a seed, and prints what has happened if it fails.
-pub(super) fn passes<O: Operator>(seed: u64) -> bool {
+pub(super) fn passes<O: Operator>(seed: u64, plan: &Plan) -> bool {
     let journal = Journal::new();
-    let running = || crate::block_on_unguarded(LocalSet::new().run_until(run::<O>(seed, &journal)));
+    let running =
+        || crate::block_on_unguarded(LocalSet::new().run_until(run::<O>(seed, plan, &journal)));
     let result = catch_unwind(AssertUnwindSafe(running)).unwrap_or(Err("a panic".into()));
     match &result {
         Ok(()) => println!("seed {seed} passes"),
@@ -50,53 +89,80 @@ pub(super) fn passes<O: Operator>(seed: u64) -> bool {
     result.is_ok()
 }
 
-async fn run<O: Operator>(seed: u64, journal: &Journal) -> Result<(), String> {
-    let (mut site, clients) = (Site::new(journal.clone()), Clients::new(journal.clone()));
+async fn run<O: Operator>(seed: u64, plan: &Plan, journal: &Journal) -> Result<(), String> {
+    journal.note(format!("{:?}", plan.layout));
+    let mut site = Site::new(plan.layout, journal.clone());
+    let clients = Clients::new(journal.clone());
     let operator = O::new(&mut site, clients.clone(), Random::stream(seed, 3));
-    let _tasks = clients.spawn::<O::Client>(&O::target(&site), seed);
-    let mut random = Random::stream(seed, 0);
+    let _tasks = clients.spawn::<O::Client>(&O::target(&site, site.ids()), seed);
     let mut run = Run {
         operator,
         site,
         clients,
     };
-    run.within_timeout(Run::repair).await?;
-    for round in 0..ROUNDS {
-        journal.note(format!(
-            "round {round} begins at write {}",
-            run.clients.mark()
-        ));
-        run.within_timeout(Run::prepare).await?;
-        for step in steps::draw(&mut random) {
-            if !run.is_undetectable(step, round) {
-                journal.note(format!("{step:?}"));
-                run.within_timeout(async |it| it.take(step, round).await)
-                    .await?;
+    let founding = async |it: &mut Run<O>| {
+        it.operator.found(&mut it.site, plan.layout.founding).await;
+        it.repair().await;
+    };
+    run.within_timeout(founding).await?;
+    let mut outages = 0;
+    for round in &plan.rounds {
+        journal.note(format!("a round begins at write {}", run.clients.mark()));
+        match round {
+            Round::Outage(steps) => {
+                run.suffer(steps, outages).await?;
+                outages += 1;
+            }
+            Round::Trouble(trouble) => {
+                let tried = run.within_timeout(async |it| it.interrupt(trouble).await);
+                tried.await?.map_err(|why| run.describe(&why))?;
             }
         }
-        journal.note("the operator heals the network, and starts all nodes");
+        journal.note("the operator ends all faults, and starts all nodes");
         run.within_timeout(Run::repair).await?;
     }
     Ok(())
 }
 
-struct Run<O: Operator> {
-    operator: O,
-    site: Site<O::Node>,
-    clients: Clients,
+pub(super) struct Run<O: Operator> {
+    pub(super) operator: O,
+    pub(super) site: Site<O::Node>,
+    pub(super) clients: Clients,
 }
 
 impl<O: Operator> Run<O> {
-    async fn within_timeout(&mut self, phase: impl AsyncFnOnce(&mut Self)) -> Result<(), String> {
+    async fn within_timeout<T>(
+        &mut self,
+        phase: impl AsyncFnOnce(&mut Self) -> T,
+    ) -> Result<T, String> {
         let ended = timeout(REPAIR_TIMEOUT, phase(self)).await;
         self.clients.check()?;
-        let nodes = IDS.map(|id| format!("node {id}: {:?}", self.site.status(id)));
-        ended.map_err(|_| format!("no working cluster:\n{}", nodes.join("\n")))
+        ended.map_err(|_| self.describe("no working cluster"))
+    }
+
+    fn describe(&self, failure: &str) -> String {
+        let node = |id| format!("node {id}: {:?}", self.site.status(id));
+        let nodes = Vec::from_iter(self.site.ids().map(node));
+        format!("{failure}:\n{}", nodes.join("\n"))
+    }
+
+    /// Takes the steps of the outage with the number `round`.
+    async fn suffer(&mut self, steps: &[Step], round: usize) -> Result<(), String> {
+        self.within_timeout(Run::prepare).await?;
+        for step in steps {
+            if !self.is_undetectable(*step, round) {
+                self.site.journal.note(format!("{step:?}"));
+                self.within_timeout(async |it| it.take(*step, round).await)
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     /// Makes a backup and a copy of each directory, and waits until all nodes know that those are old.
     async fn prepare(&mut self) {
-        self.site.begin_round();
+        self.site.begin_round(true);
+        self.site.copy_directories();
         while !self.operator.back_up(&mut self.site).await {
             sleep(POLL).await;
         }
@@ -108,7 +174,7 @@ impl<O: Operator> Run<O> {
     async fn repair(&mut self) {
         self.site.heal();
         self.until_healthy().await;
-        let target = O::target(&self.site);
+        let target = O::target(&self.site, self.site.ids());
         self.clients.read_all::<O::Client>(&target).await;
     }
 
@@ -116,10 +182,10 @@ impl<O: Operator> Run<O> {
     async fn until_healthy(&mut self) {
         let mark = self.clients.mark();
         loop {
-            IDS.into_iter().for_each(|id| self.site.start(id));
+            self.site.ids().for_each(|id| self.site.start(id));
             sleep(POLL).await;
-            let nodes = IDS.map(|id| self.site.status(id));
-            if self.operator.is_done() && nodes.iter().all(|it| it.is_member && it.mark > mark) {
+            let mut nodes = self.site.ids().map(|id| self.site.status(id));
+            if self.operator.is_done() && nodes.all(|it| it.is_member && it.mark > mark) {
                 return;
             }
             self.operator.follow_advice(&mut self.site).await;

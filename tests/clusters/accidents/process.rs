@@ -11,10 +11,14 @@ use std::time::Duration;
 use aqueduct_chain::Loss;
 use tokio::runtime::Builder;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::machine::Machine;
 
 pub(super) const POLL: Duration = Duration::from_millis(100);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// The supervisor kills a node that has not shut down after this time.
+const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A node of one of the three systems.
 pub(super) trait Node: Sized + 'static {
@@ -36,6 +40,7 @@ pub(super) struct Settings {
     pub(super) listen: SocketAddr,
     /// The addresses at which the nodes reach each other.
     pub(super) members: BTreeMap<u64, String>,
+    pub(super) snapshot_after: u64,
     /// The address of a chain's control plane.
     pub(super) control: SocketAddr,
     /// A chain's flags. The operator never removes them.
@@ -104,6 +109,7 @@ pub(super) type Published<N> = watch::Sender<Option<<N as Node>::Handle>>;
 /// Dropping it kills the node.
 pub(super) struct Process {
     order: watch::Sender<Order>,
+    machine: Machine,
     seen: Arc<Mutex<(Status, Option<Exit>)>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -119,13 +125,16 @@ impl Process {
     /// Starts a node, and keeps `mark` at the highest that it has shown.
     pub(super) fn spawn<N: Node>(
         settings: Settings,
+        machine: Machine,
         published: Published<N>,
         mark: Arc<AtomicU64>,
         journal: Journal,
     ) -> Self {
         let ((order, orders), seen) = (watch::channel(Order::Run), Arc::default());
+        machine.attach(&settings.directory);
         let supervisor = Supervisor::<N> {
             settings,
+            machine: machine.clone(),
             published,
             mark,
             journal,
@@ -135,6 +144,7 @@ impl Process {
         let thread = Some(thread::spawn(|| supervisor.run()));
         Process {
             order,
+            machine,
             seen,
             thread,
         }
@@ -151,8 +161,20 @@ impl Process {
     }
 
     pub(super) async fn stop(self, is_graceful: bool) {
-        let order = [Order::Kill, Order::ShutDown][usize::from(is_graceful)];
-        self.order.send_replace(order);
+        if is_graceful {
+            self.order.send_replace(Order::ShutDown);
+            let _ = timeout(STOP_TIMEOUT, self.ended()).await;
+        }
+        self.kill();
+        self.ended().await;
+    }
+
+    fn kill(&self) {
+        self.order.send_replace(Order::Kill);
+        self.machine.detach();
+    }
+
+    async fn ended(&self) {
         while self.thread.as_ref().is_some_and(|it| !it.is_finished()) {
             sleep(Duration::from_millis(2)).await;
         }
@@ -161,7 +183,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.order.send_replace(Order::Kill);
+        self.kill();
         let ended = self.thread.take().map(JoinHandle::join);
         assert!(thread::panicking() || ended.is_some_and(|it| it.is_ok()));
     }
@@ -169,6 +191,7 @@ impl Drop for Process {
 
 struct Supervisor<N: Node> {
     settings: Settings,
+    machine: Machine,
     published: Published<N>,
     mark: Arc<AtomicU64>,
     journal: Journal,
@@ -182,25 +205,42 @@ impl<N: Node> Supervisor<N> {
         while *self.orders.borrow() == Order::Run {
             // Dropping the runtime ends the node's tasks, as the end of a process does.
             let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
-            let Err(exit) = runtime().block_on(self.run_once()) else {
-                return;
+            let ended = runtime().block_on(self.run_once());
+            self.seen.lock().unwrap().0 = Status::default();
+            let Err(exit) = ended else {
+                continue;
             };
             if last.replace(exit.clone()).as_ref() != Some(&exit) {
                 let (id, message) = (self.settings.id, &exit.message);
                 self.journal.note(format!("  node {id} exits: {message}"));
             }
-            let mut seen = self.seen.lock().unwrap();
-            seen.0 = Status::default();
             if exit.advice.is_some() {
-                seen.1 = Some(exit);
+                self.seen.lock().unwrap().1 = Some(exit);
             }
-            drop(seen);
-            let delay = async { tokio::time::timeout(RESTART_DELAY, self.ordered()).await };
+            let delay = async { timeout(RESTART_DELAY, self.ordered()).await };
             let _ = runtime().block_on(delay);
         }
     }
 
+    /// Waits until the machine is up, and runs the node until it ends or the machine goes down.
     async fn run_once(&self) -> Result<(), Exit> {
+        let running = async {
+            self.machine.until_down(false).await;
+            tokio::select! {
+                ended = self.serve() => ended,
+                () = self.machine.until_down(true) => Ok(()),
+            }
+        };
+        let mut orders = self.orders.clone();
+        let ended = tokio::select! {
+            ended = running => ended,
+            _ = orders.wait_for(|it| *it == Order::Kill) => Ok(()),
+        };
+        self.published.send_replace(None);
+        ended
+    }
+
+    async fn serve(&self) -> Result<(), Exit> {
         let node = N::start(&self.settings).await?;
         self.published.send_replace(Some(node.handle()));
         let ended = tokio::select! {

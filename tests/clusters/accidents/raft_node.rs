@@ -7,12 +7,12 @@ use std::path::Path;
 use aqueduct_raft::internal::Members;
 use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError, StateMachine};
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
 use super::clients::{CALL_TIMEOUT, Client, Failed, MARK};
 use super::process::{self, Advice, Exit, Published, Settings, Status};
 use super::quorum::{self, NotRecovered, Quorum};
 use super::site::Site;
-use super::steps::IDS;
 
 pub(super) type Node = RaftNode<Map>;
 
@@ -48,7 +48,7 @@ fn exit(error: NodeError) -> Exit {
 
 fn config(settings: &Settings) -> NodeConfig {
     let mut config = NodeConfig::new(settings.id, settings.members.clone(), &settings.directory);
-    (config.profile, config.snapshot_after) = (quorum::profile(), 100);
+    (config.profile, config.snapshot_after) = (quorum::profile(), settings.snapshot_after);
     (config.listen, config.timeout) = (Some(settings.listen.to_string()), CALL_TIMEOUT);
     config
 }
@@ -93,23 +93,23 @@ impl process::Node for Node {
 impl Quorum for Node {
     type Client = Caller;
 
-    fn target(site: &Site<Self>) -> Vec<Published<Node>> {
-        IDS.map(|id| site.published(id).clone()).into()
+    fn target(site: &Site<Self>, ids: impl Iterator<Item = u64>) -> Vec<Published<Node>> {
+        Vec::from_iter(ids.map(|id| site.published(id).clone()))
     }
 
     async fn change(site: &Site<Self>, change: Members) -> Result<(), String> {
-        let node = leader(site).ok_or("there is no leader")?;
-        let changed = match change {
+        let leader = quorum::leader(site).ok_or("there is no leader")?;
+        let changing = async |node: Node| match change {
             Members::AddLearner { id, addr } => node.add_learner(id, &addr).await,
             Members::Change { voters } => node.change_membership(voters).await,
             Members::RemoveLearner { id } => node.remove_learner(id).await,
             other => unreachable!("{other:?}"),
         };
-        changed.map_err(|error| error.to_string())
+        call(site.published(leader), changing).await
     }
 
     async fn back_up(site: &Site<Self>, file: &Path) -> bool {
-        match leader(site) {
+        match quorum::leader(site).and_then(|id| site.published(id).borrow().clone()) {
             Some(node) => node.backup(file).await.is_ok(),
             None => false,
         }
@@ -125,11 +125,19 @@ impl Quorum for Node {
     }
 }
 
-fn leader(site: &Site<Node>) -> Option<Node> {
-    let id = IDS
-        .into_iter()
-        .find(|id| site.status(*id).leads.is_some())?;
-    site.published(id).borrow().clone()
+/// The call ends with the node's process, so that its handle does not keep the node running.
+async fn call<T>(
+    published: &Published<Node>,
+    call: impl AsyncFnOnce(Node) -> Result<T, RequestError>,
+) -> Result<T, String> {
+    let mut published = published.subscribe();
+    let node = published.borrow_and_update().clone();
+    tokio::select! {
+        result = call(node.ok_or("the node is down")?) => result.map_err(|it| it.to_string()),
+        _ = published.changed() => Err("the node has stopped".into()),
+        // The timers of a paused node do not run.
+        () = sleep(CALL_TIMEOUT * 2) => Err("the node does not answer".into()),
+    }
 }
 
 pub(super) struct Caller {
@@ -139,19 +147,13 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// The call ends with the node's process, so that its handle does not keep the node running.
     async fn call<T>(
         &self,
-        call: impl AsyncFnOnce(Node) -> Result<T, RequestError>,
+        request: impl AsyncFnOnce(Node) -> Result<T, RequestError>,
     ) -> Result<T, Failed> {
-        let mut published = self.nodes[self.at.get() % self.nodes.len()].subscribe();
-        let node = published.borrow_and_update().clone();
-        let result = tokio::select! {
-            result = async { call(node?).await.ok() } => result,
-            _ = published.changed() => None,
-        };
-        self.at.set(self.at.get() + usize::from(result.is_none()));
-        result.ok_or(Failed::Retry)
+        let result = call(&self.nodes[self.at.get() % self.nodes.len()], request).await;
+        self.at.set(self.at.get() + usize::from(result.is_err()));
+        result.map_err(|_| Failed::Retry)
     }
 }
 

@@ -1,7 +1,8 @@
-//! [`Site`]: three hosts, their network, and every directory that they have had.
+//! [`Site`]: some hosts, their network, and every directory that they have had.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
@@ -10,17 +11,20 @@ use std::{fs, io};
 use aqueduct_testkit::relay::{Cuts, Impairments, Relay};
 use tempfile::TempDir;
 
+use super::faults::{Fault, Faults};
 use super::process::{Advice, Journal, Node, Process, Published, Settings, Status};
-use super::steps::{IDS, Original};
+use super::steps::{Layout, Original};
 
 pub(super) struct Site<N: Node> {
     pub(super) journal: Journal,
     /// How many directories with data were destroyed in this round.
     pub(super) destroyed: usize,
+    /// Whether directories have accidents in this round.
+    pub(super) may_lose_data: bool,
+    pub(super) faults: Faults,
     hosts: BTreeMap<u64, Host<N>>,
     /// The directories that the operator can find.
     directories: Vec<Directory>,
-    cuts: Cuts,
     names: u64,
     root: TempDir,
 }
@@ -29,7 +33,7 @@ struct Host<N: Node> {
     settings: Settings,
     process: Option<Process>,
     published: Published<N>,
-    /// The copies of its directory, one for each round.
+    /// The copies of its directory, one for each outage.
     copies: Vec<(Files, u64)>,
     _relay: Relay,
 }
@@ -53,19 +57,21 @@ pub(super) enum Origin {
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 impl<N: Node> Site<N> {
-    pub(super) fn new(journal: Journal) -> Self {
+    pub(super) fn new(layout: Layout, journal: Journal) -> Self {
         let (cuts, address) = (Cuts::default(), addresses());
         let relay = |id| Relay::spawn(address(id), Impairments::default(), cuts.clone()).unwrap();
-        let relays = IDS.map(|id| (id, relay(id)));
+        let ids = 1..=layout.hosts;
+        let relays = Vec::from_iter(ids.clone().map(|id| (id, relay(id))));
         let members = relays.iter().map(|(id, it)| (*id, it.local_addr()));
         let members = BTreeMap::from_iter(members.map(|(id, it)| (id, it.to_string())));
-        let hosts = relays.map(|(id, _relay)| {
+        let hosts = relays.into_iter().map(|(id, _relay)| {
             let settings = Settings {
                 id,
                 directory: PathBuf::new(),
                 listen: address(id),
                 members: members.clone(),
-                control: address(4),
+                control: address(99),
+                snapshot_after: layout.snapshot_after,
                 recover: None,
                 accept_loss: None,
             };
@@ -81,16 +87,21 @@ impl<N: Node> Site<N> {
         let mut site = Site {
             journal,
             destroyed: 0,
-            hosts: hosts.into(),
+            may_lose_data: false,
+            hosts: hosts.collect(),
+            faults: Faults::new(ids.clone().map(|id| (id, address(id))), cuts),
             directories: Vec::new(),
-            cuts,
             names: 0,
             root: tempfile::tempdir().unwrap(),
         };
-        for id in IDS {
+        for id in ids {
             site.mount_new(id, Origin::Empty, 0);
         }
         site
+    }
+
+    pub(super) fn ids(&self) -> RangeInclusive<u64> {
+        1..=self.hosts.len() as u64
     }
 
     /// Returns a path that is not in use.
@@ -121,11 +132,17 @@ impl<N: Node> Site<N> {
         self.hosts[&id].process.as_ref()?.advice()
     }
 
+    /// Returns whether a node was started, has not refused its directory, and has no fault of its own.
+    pub(super) fn is_sound(&self, id: u64) -> bool {
+        self.hosts[&id].process.is_some() && self.advice(id).is_none() && self.faults.is_working(id)
+    }
+
     pub(super) fn start(&mut self, id: u64) {
         let (mark, journal) = (self.mounted(id).mark.clone(), self.journal.clone());
+        let machine = self.faults.machine(id);
         let host = self.host(id);
         let (settings, published) = (host.settings.clone(), host.published.clone());
-        let spawn = || Process::spawn::<N>(settings, published, mark, journal);
+        let spawn = || Process::spawn::<N>(settings, machine, published, mark, journal);
         host.process.get_or_insert_with(spawn);
     }
 
@@ -140,23 +157,25 @@ impl<N: Node> Site<N> {
     }
 
     pub(super) fn isolate(&self, id: u64) {
-        let all = IDS.map(|id| self.settings(id).listen);
-        self.cuts.between(&[self.settings(id).listen], &all);
+        self.faults.begin(id, Fault::Isolated);
     }
 
     pub(super) fn heal(&self) {
-        self.cuts.heal();
+        self.faults.end_all();
     }
 
-    /// Declares the directories in use to be the current ones, and copies them as a snapshot of the
-    /// file system would.
-    pub(super) fn begin_round(&mut self) {
-        let used = IDS.map(|id| self.settings(id).directory.clone());
+    /// Declares the directories in use to be the current ones.
+    pub(super) fn begin_round(&mut self, may_lose_data: bool) {
+        let used = Vec::from_iter(self.ids().map(|id| self.settings(id).directory.clone()));
         self.directories.retain(|it| used.contains(&it.path));
         (self.directories.iter_mut()).for_each(|it| it.origin = Origin::Current);
-        self.destroyed = 0;
-        for (id, path) in IDS.into_iter().zip(used) {
-            let mark = self.mark(id);
+        (self.destroyed, self.may_lose_data) = (0, may_lose_data);
+    }
+
+    /// Copies the directories in use, as a snapshot of the file system would.
+    pub(super) fn copy_directories(&mut self) {
+        for id in self.ids() {
+            let (mark, path) = (self.mark(id), self.settings(id).directory.clone());
             self.host(id).copies.push((read_atomically(&path), mark));
         }
     }
@@ -205,8 +224,9 @@ impl<N: Node> Site<N> {
     /// Stops a node and gives it an empty directory on purpose, so its others are never used again.
     pub(super) async fn start_afresh(&mut self, id: u64) {
         self.kill(id).await;
-        let used = IDS.map(|it| (it != id).then(|| self.settings(it).directory.clone()));
-        let is_used = |it: &Directory| used.iter().flatten().any(|path| *path == it.path);
+        let used = self.ids().filter(|it| *it != id);
+        let used = Vec::from_iter(used.map(|it| self.settings(it).directory.clone()));
+        let is_used = |it: &Directory| used.contains(&it.path);
         self.directories.retain(|it| it.owner != id || is_used(it));
         self.mount_new(id, Origin::Empty, 0);
     }
@@ -226,10 +246,7 @@ impl<N: Node> Site<N> {
         }
         let note = format!("the operator finds the directory of node {id}");
         self.journal.note(note);
-        match IDS
-            .into_iter()
-            .find(|it| self.settings(*it).directory == best)
-        {
+        match self.ids().find(|it| self.settings(*it).directory == best) {
             Some(other) => self.swap(id, other).await,
             None => {
                 self.kill(id).await;

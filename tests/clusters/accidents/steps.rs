@@ -1,12 +1,43 @@
-//! Draws the accidents of one round.
+//! Draws the cluster of a seed, and the accidents of an outage.
 
 use std::time::Duration;
 
 use aqueduct_testkit::random::Random;
 
+/// The nodes of a cluster that has outages.
 pub(super) const IDS: [u64; 3] = [1, 2, 3];
 /// It outlasts every timeout of a node.
 const LONG_PAUSE: Duration = Duration::from_secs(11);
+
+/// The cluster of a seed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Layout {
+    pub(super) hosts: u64,
+    pub(super) founding: Founding,
+    /// A new member gets a snapshot if this is small, and otherwise the whole log.
+    pub(super) snapshot_after: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum Founding {
+    /// All nodes are voters from the start.
+    Together,
+    /// Node 1 begins alone, and the others are added.
+    Grown,
+    /// Node 1 is the only survivor of an earlier cluster, and the others are added.
+    Recovered,
+}
+
+impl Layout {
+    pub(super) fn draw(random: &mut Random) -> Self {
+        use Founding::{Grown, Recovered, Together};
+        Layout {
+            hosts: [3, 3, 3, 4, 4, 5][random.below(6)],
+            founding: [Together, Grown, Grown, Recovered][random.below(4)],
+            snapshot_after: [10, 10, 100, 5_000, 5_000][random.below(5)],
+        }
+    }
+}
 
 /// What happens to a node. It stays down after a step that stops it, until `Start`.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +51,7 @@ pub(super) enum Step {
     Wait(Duration),
     /// Gives it an empty directory.
     Wipe(u64, Original),
-    /// Gives it a copy of its directory, from this many rounds before the current one.
+    /// Gives it a copy of its directory, from this many outages before the current one.
     PutBack(u64, usize, Original),
     /// Exchanges the directories of two nodes.
     Swap(u64, u64),
@@ -42,7 +73,7 @@ pub(super) enum Original {
 
 /// Returns an outage: nodes stop, their directories have accidents, and they start in any order.
 pub(super) fn draw(random: &mut Random) -> Vec<Step> {
-    let mut down = shuffled(random);
+    let mut down = shuffled(IDS, random);
     down.truncate([1, 2, 3, 3, 3][random.below(5)]);
     let mut steps = Vec::new();
     let is_sudden = random.happens(0.5);
@@ -76,8 +107,8 @@ pub(super) fn draw(random: &mut Random) -> Vec<Step> {
     steps
 }
 
-pub(super) fn shuffled(random: &mut Random) -> Vec<u64> {
-    let mut ids = Vec::from(IDS);
+pub(super) fn shuffled(ids: impl IntoIterator<Item = u64>, random: &mut Random) -> Vec<u64> {
+    let mut ids = Vec::from_iter(ids);
     ids.sort_by_cached_key(|_| random.next());
     ids
 }

@@ -14,7 +14,6 @@ use super::clients::{CALL_TIMEOUT, Client, Failed, MARK};
 use super::process::{Advice, Exit, Node, Settings, Status};
 use super::quorum::{self, NotRecovered, Quorum};
 use super::site::Site;
-use super::steps::IDS;
 use crate::kv::cluster::{CLUSTER, number};
 
 /// Returns what `aqueduct kv node` advises.
@@ -33,7 +32,7 @@ fn exit(error: NodeError) -> Exit {
 
 fn config(settings: &Settings) -> NodeConfig {
     let mut config = NodeConfig::new(CLUSTER, settings.id, &settings.directory);
-    (config.profile, config.snapshot_after) = (quorum::profile(), 100);
+    (config.profile, config.snapshot_after) = (quorum::profile(), settings.snapshot_after);
     config
 }
 
@@ -83,12 +82,13 @@ impl Node for KvNode {
 impl Quorum for KvNode {
     type Client = KvClient;
 
-    fn target(site: &Site<Self>) -> Vec<String> {
-        IDS.map(|id| site.settings(id).listen.to_string()).into()
+    fn target(site: &Site<Self>, ids: impl Iterator<Item = u64>) -> Vec<String> {
+        Vec::from_iter(ids.map(|id| site.settings(id).listen.to_string()))
     }
 
     async fn change(site: &Site<Self>, change: Members) -> Result<(), String> {
-        let client = KvClient::without_session(Self::target(site), client_config()).unwrap();
+        let client =
+            KvClient::without_session(Self::target(site, site.ids()), client_config()).unwrap();
         let changed = match change {
             Members::AddLearner { id, addr } => client.add_learner(id, &addr).await,
             Members::Change { voters } => client.change_membership(voters).await,
@@ -99,7 +99,7 @@ impl Quorum for KvNode {
     }
 
     async fn back_up(site: &Site<Self>, file: &Path) -> bool {
-        back_up(Self::target(site), file).await
+        back_up(Self::target(site, site.ids()), file).await
     }
 
     async fn restore(settings: &Settings, file: &Path) {
