@@ -18,15 +18,6 @@ step_examples() {
         case $name in
         echo) echo_between "$bin" "$bin" ;;
         file_transfer) file_between "$bin" "$bin" ;;
-        kv)
-            need_apt curl curl
-            timeout 120 "$bin/kv" demo --rounds 1 --json | python3 -m json.tool --json-lines | grep '"lost": 0'
-            timeout 300 tests/shell/kv_cli.sh "$bin/kv"
-            ;;
-        chain)
-            timeout 120 "$bin/chain" demo --rounds 1
-            timeout 300 tests/shell/chain_cli.sh "$bin/chain"
-            ;;
         # tests/programs/examples runs these.
         echo_server | echo_client | delivery_receipt | sensor_feed | secure_tokio | heartbeats) continue ;;
         keygen) continue ;; # step_secure_examples runs it.
@@ -42,10 +33,21 @@ step_examples() {
     done
 }
 
+step_stores() {
+    local aqueduct=target/debug/aqueduct
+    need_apt curl curl
+    # With the examples, cargo selects the features of the tests, and can reuse their build.
+    cargo build --workspace --bin aqueduct --examples
+    timeout 120 $aqueduct kv demo --rounds 1 --json | python3 -m json.tool --json-lines | grep '"lost": 0'
+    timeout 300 tests/shell/kv_cli.sh $aqueduct | sed 's/^/= /'
+    timeout 120 $aqueduct chain demo --rounds 1
+    timeout 300 tests/shell/chain_cli.sh $aqueduct | sed 's/^/= /'
+}
+
 step_demos() {
-    cargo build --example={kv,chain}
-    timeout 120 target/debug/examples/kv demo --rounds 3
-    timeout 120 target/debug/examples/chain demo --rounds 3
+    cargo build --workspace --bin aqueduct --examples
+    timeout 120 target/debug/aqueduct kv demo --rounds 3
+    timeout 120 target/debug/aqueduct chain demo --rounds 3
 }
 
 # Installs the command as a user would, and runs real programs through it.
@@ -96,8 +98,8 @@ step_ssh_table() {
 
 step_secure_examples() {
     need_apt openssl openssl
-    cargo build --features secure --example={keygen,echo,file_transfer,kv,chain}
-    timeout 300 tests/shell/secure_cli.sh target/debug/examples | sed 's/^/= /'
+    cargo build --workspace --bin aqueduct --examples
+    timeout 300 tests/shell/secure_cli.sh target/debug/{examples,aqueduct} | sed 's/^/= /'
 }
 
 # Starts a server in the background, and sets $address to the address that it prints.

@@ -1,6 +1,6 @@
 # Compatibility with the last release. docs/UPGRADING.md states what is promised.
 
-release=6c17852b
+release=897d42bd
 
 # Runs cargo in a copy of the release.
 released_cargo() (
@@ -30,7 +30,7 @@ script() {
 # build_programs CARGO DIRECTORY
 build_programs() {
     local library
-    library=$("$1" build --bin aqueduct --example={counter,echo,file_transfer,kv} \
+    library=$("$1" build --workspace --bin aqueduct --example={counter,echo,file_transfer} \
         --message-format json-render-diagnostics | grep -o '[^"]*/libaqueduct-[0-9a-f]*\.rlib')
     rustc --edition 2024 tests/checks/compat/rpc.rs --extern "aqueduct=$library" \
         $(printf -- '-Ldependency=%s ' target/debug/build/*/*/out) -o "$2/examples/rpc"
@@ -65,7 +65,6 @@ step_interop() {
         "$exchange" "$new/examples" "$old/examples"
         echo "= $exchange $release and this tree, in both directions"
     done
-    # The kv example is the command's `kv`.
     for program in examples/{echo,file_transfer} aqueduct; do
         python3 tests/checks/compat/flags.py {"$old","$new"}/$program | sed "s|^|= $program: |"
     done
@@ -74,9 +73,8 @@ step_interop() {
 
 step_upgrade() {
     need_programs
-    timeout 600 tests/shell/kv_upgrade.sh {"$old","$new"}/examples/kv | sed 's/^/= /'
-    timeout 600 tests/shell/kv_upgrade.sh {"$old","$new"}/examples/kv "$old/aqueduct" |
-        sed 's/^/= secure: /'
+    timeout 600 tests/shell/kv_upgrade.sh {"$old","$new"}/aqueduct | sed 's/^/= /'
+    timeout 600 tests/shell/kv_upgrade.sh {"$old","$new"}/aqueduct secure | sed 's/^/= secure: /'
     timeout 600 tests/shell/counter_upgrade.sh {"$old","$new"}/examples/counter | sed 's/^/= RaftNode: /'
     timeout 1800 tests/shell/chain_upgrade.sh {"$old","$new"}/aqueduct | sed 's/^/= /'
 }
@@ -90,7 +88,8 @@ step_released_programs() {
     cp Cargo.lock $copy
     git archive $release README.md docs examples | tar -x -C $copy
     cd $copy
-    mv examples/clusters/*.rs examples
+    mv examples/clusters/counter.rs examples
+    mv examples/http/sim_http.rs examples/ecosystem/examples
     grep -l '^```rust' README.md docs/*.md | xargs cat >manual.md
     blocks=$(grep -c '^```rust' manual.md)
     cargo clippy --lib --example={consumer,rpc} -- -D warnings
@@ -99,6 +98,6 @@ step_released_programs() {
     (($(grep -c '^test .* ok$' doctests.log) == blocks)) ||
         fail "not all $blocks Rust blocks were compiled"
     sed -i "s|path = \"../..|path = \"$root|" examples/ecosystem/Cargo.toml
-    cargo check --manifest-path examples/ecosystem/Cargo.toml --examples
+    cargo check --manifest-path examples/ecosystem/Cargo.toml --examples --features aqueduct/sim-tokio
     echo "= the examples of $release and the $blocks Rust blocks of its manual compile"
 }

@@ -107,7 +107,7 @@ step_bad_disks() {
 step_chain_mutations() { tests/shell/chain_mutations.sh | sed 's/^/= /'; }
 
 step_chain_kills() {
-    timeout 1800 cargo run --release --example chain -- demo --rounds 100 | tail -n 2 | sed 's/^/= /'
+    timeout 1800 cargo run --release -p aqueduct-cli -- chain demo --rounds 100 | tail -n 2 | sed 's/^/= /'
 }
 
 step_std_suite() { tests/shell/std_suite.sh | sed 's/^/= /'; }

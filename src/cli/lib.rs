@@ -1,5 +1,5 @@
-//! The `aqueduct` command, which `docs/CLI.md` describes. This library exists only to share code
-//! with the examples, and has no stable API.
+//! The `aqueduct` command, which `docs/CLI.md` describes. This library exists only for the fuzzer,
+//! and has no stable API.
 
 #![expect(clippy::disallowed_methods, reason = "a program measures real time")]
 
@@ -42,11 +42,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use aqueduct_tools::{clients, explain, interrupt, logging, plot, transfer, transport, units};
-#[cfg(feature = "stores")]
-use clap::Parser;
 
-#[cfg(feature = "stores")]
-use crate::cluster::program;
 use crate::command::Command;
 use crate::error::{Error, print};
 
@@ -69,15 +65,9 @@ pub fn main() -> ExitCode {
         Command::Receive(options) => files::receive(options),
         Command::Perf(command) => perf::run(command),
         #[cfg(feature = "stores")]
-        Command::Kv(arguments) => {
-            program::set("kv", true);
-            return kv::run(arguments);
-        }
+        Command::Kv(arguments) => return kv::run(arguments),
         #[cfg(feature = "stores")]
-        Command::Chain(arguments) => {
-            program::set("chain", true);
-            return chain::run(arguments);
-        }
+        Command::Chain(arguments) => return chain::run(arguments),
         Command::Plot(options) => return plot::run(&options),
         Command::Completions { shell } => {
             let mut script = Vec::new();
@@ -90,24 +80,6 @@ pub fn main() -> ExitCode {
     let code = result.map_or_else(Error::report, |()| ExitCode::SUCCESS);
     let _ = stderr::Stderr.flush();
     code
-}
-
-/// Runs the `kv` example.
-#[cfg(feature = "stores")]
-pub fn kv_example() -> ExitCode {
-    #[cfg(unix)]
-    nohup::respect(nohup::Signal::SIGHUP);
-    program::set("kv", false);
-    kv::run(kv::Arguments::parse())
-}
-
-/// Runs the `chain` example.
-#[cfg(feature = "stores")]
-pub fn chain_example() -> ExitCode {
-    #[cfg(unix)]
-    nohup::respect(nohup::Signal::SIGHUP);
-    program::set("chain", false);
-    chain::run(chain::Arguments::parse())
 }
 
 /// Runs the command's parsers on the input of a fuzzer.

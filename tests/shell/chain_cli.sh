@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Tests the command line of the `chain` example. Usage: tests/shell/chain_cli.sh CHAIN_BINARY
-binary=$(realpath "$1")
+# Tests `aqueduct chain`. Usage: tests/shell/chain_cli.sh AQUEDUCT_BINARY
+aqueduct=$(realpath "$1")
 source "$(dirname "$0")/kv_nodes.sh"
+binary=$(store chain "$aqueduct")
 chain() { timeout 90 "$binary" "$@" --control "$(at 9)"; }
 members() { [[ $(chain status --json | grep -c '"serving":true') == "$1" ]]; }
 replica() {

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Tests the command line of the `kv` example. Usage: tests/shell/kv_cli.sh KV_BINARY
-binary=$(realpath "$1")
+# Tests `aqueduct kv`. Usage: tests/shell/kv_cli.sh AQUEDUCT_BINARY
+aqueduct=$(realpath "$1")
 source "$(dirname "$0")/kv_nodes.sh"
+binary=$(store kv "$aqueduct")
 kv() { timeout 90 "$binary" "$@" --nodes "$all"; }
 local_kv() { timeout 90 "$binary" "$@"; }
 has() { timeout 9 "$binary" get "$2" --eventual --nodes "$(at "$1")"; }

@@ -1,4 +1,4 @@
-# Runs nodes of the `kv` example as processes in a temporary directory. Scripts source this file.
+# Runs nodes of `aqueduct kv` as processes in a temporary directory. Scripts source this file.
 set -euo pipefail
 work=$(mktemp -d)
 cd "$work"
@@ -14,6 +14,17 @@ fail() {
     echo "error: $*" >&2
     tail -n 20 out? >&2
     exit 1
+}
+
+# store kv|chain AQUEDUCT_BINARY: prints the path of a program that runs this subcommand. It adds
+# --insecure to a command line that needs it.
+store() {
+    local program
+    program=$(mktemp -p "$work")
+    printf '#!/usr/bin/env bash\n%s\nexec %q %s "$@"\n' \
+        '[[ $1 == restore || " $* " == *" --key "* ]] || set -- "$@" --insecure' "$2" "$1" >"$program"
+    chmod +x "$program"
+    echo "$program"
 }
 
 # start BINARY ID [FLAG...]

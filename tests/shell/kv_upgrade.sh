@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Upgrades a cluster one node at a time, rolls it back and upgrades it again. Meanwhile a client of the
 # old release writes, and others contend for one key and a lease. Every node must have the same state.
-# Usage: tests/shell/kv_upgrade.sh OLD_BINARY NEW_BINARY [AQUEDUCT_BINARY]
-# With the last argument, the cluster runs in secure mode with keys that this command generates.
-old=$(realpath "$1") new=$(realpath "$2") keygen=${3:+$(realpath "$3")}
+# Usage: tests/shell/kv_upgrade.sh OLD_AQUEDUCT NEW_AQUEDUCT [secure]
+old=$(realpath "$1") new=$(realpath "$2") secure=${3-}
 source "$(dirname "$0")/kv_nodes.sh"
 
-[ -z "$keygen" ] || "$keygen" keygen k1 k2 k3 client >/dev/null 2>&1
-keys=${keygen:+--key client --peer k1.pub,k2.pub,k3.pub}
-node_keys() { echo "${keygen:+--key k$1 --node-key 1=k1.pub,2=k2.pub,3=k3.pub --allow client.pub}"; }
+"$old" keygen k1 k2 k3 client >/dev/null 2>&1
+old=$(store kv "$old") new=$(store kv "$new")
+keys=${secure:+--key client --peer k1.pub,k2.pub,k3.pub}
+node_keys() { echo "${secure:+--key k$1 --node-key 1=k1.pub,2=k2.pub,3=k3.pub --allow client.pub}"; }
 
 write() {
     local number=0

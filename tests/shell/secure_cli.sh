@@ -1,7 +1,12 @@
 #!/usr/bin/env bash
-# Tests the key flags of the examples. Usage: tests/shell/secure_cli.sh DIRECTORY_OF_BINARIES
-bin=$(realpath "$1")
+# Tests the key flags of the examples and the stores.
+# Usage: tests/shell/secure_cli.sh DIRECTORY_OF_EXAMPLES AQUEDUCT_BINARY
+examples=$(realpath "$1") aqueduct=$(realpath "$2")
 source "$(dirname "$0")/kv_nodes.sh"
+bin=$work/bin
+mkdir "$bin"
+ln -s "$examples"/{echo,file_transfer,keygen} "$bin"
+for name in kv chain; do mv "$(store $name "$aqueduct")" "$bin/$name"; done
 run() { timeout 90 "$bin/$1" "${@:2}"; }
 
 run keygen k1 k2 k3 k4 k9 admin reader stranger 2>/dev/null

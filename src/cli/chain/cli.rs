@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand, value_parser};
 use crate::cluster::keys::{ClientKeys, NodeKeys};
 use crate::cluster::timing::Timing;
 
-/// The cluster ID of the `kv` example, so that its nodes can be the control plane.
+/// The cluster ID of `aqueduct kv`, so that its nodes can be the control plane.
 pub(crate) const CLUSTER: u128 = 0x6b76_6578;
 
 #[derive(Parser)]

@@ -75,6 +75,7 @@ impl Cluster {
         let control = self.control();
         for id in 1..=CONTROL_NODES {
             let arguments = [
+                "chain",
                 "control",
                 "--id",
                 &id.to_string(),
@@ -113,7 +114,7 @@ impl Cluster {
         let (id, listen, control) = (id.to_string(), address(port), self.control().join(","));
         let identity = ["node", "--chain", "demo", "--id", &id, "--listen", &listen];
         let settings = ["--lease-ms", &lease, "--control", &control];
-        demo.spawn(port, &[&identity[..], &settings].concat())
+        demo.spawn(port, &[&["chain"][..], &identity, &settings].concat())
     }
 }
 

@@ -16,11 +16,13 @@ use clap::error::ErrorKind;
 pub(crate) use self::cli::Arguments;
 use self::cli::Command;
 use crate::cluster::output::Output;
-use crate::cluster::{program, runtime};
+use crate::cluster::runtime;
 
 pub(crate) fn run(Arguments { json, command }: Arguments) -> ExitCode {
-    program::limit_exit_drain();
-    let out = Output { json };
+    let out = Output {
+        name: "chain",
+        json,
+    };
     runtime::run(out, main(command, out))
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -59,8 +59,9 @@ impl Demo {
 
     /// Starts this program again as the node at `port`, with that node's directory.
     pub(crate) fn spawn(&mut self, port: u16, arguments: &[&str]) -> Done {
-        let child = super::program::command(arguments)?
-            .arg("--data")
+        let child = Command::new(std::env::current_exe()?)
+            .args(arguments)
+            .args(["--insecure", "--data"])
             .arg(self.directory.path().join(port.to_string()))
             .stdout(Stdio::null())
             .spawn()?;

@@ -8,12 +8,13 @@ use aqueduct_kv::Versioned;
 use serde_json::{Value, json};
 
 use super::escape::{for_terminal, message, one_line};
-use super::program;
 
 pub(crate) type Done = Result<(), Box<dyn Error>>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
+    /// The subcommand, whose name starts each warning and error.
+    pub(crate) name: &'static str,
     pub(crate) json: bool,
 }
 
@@ -79,7 +80,7 @@ impl Output {
     }
 
     fn note_escaped(self, kind: &str, text: &str) {
-        let name = program::name();
+        let name = self.name;
         let line = match kind {
             _ if self.json => escape_json(&json!({ kind: text })) + "\n",
             "error" => format!("{name}: {text}\n"),

@@ -17,8 +17,12 @@ use crate::threads;
 const BLOCKING_THREADS_MIN: usize = 2;
 /// Threads for signals, timers and the exit, which start later.
 const OTHER_THREADS: usize = 4;
+/// How long the exit waits for an unreachable node to acknowledge sent data. A short wait is safe,
+/// because a request is reported as done only after its response has arrived.
+const EXIT_DRAIN: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(out: Output, main: impl Future<Output = ExitCode>) -> ExitCode {
+    aqueduct::set_exit_drain(EXIT_DRAIN);
     match start() {
         Ok(runtime) => runtime.block_on(main),
         Err(error) => {

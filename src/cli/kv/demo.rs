@@ -94,7 +94,7 @@ impl Cluster {
             .join(",");
         let (name, listen) = (id.to_string(), address(self.port(id)));
         let mut arguments = vec![
-            "node", "--id", &name, "--listen", &listen, "--join", &members,
+            "kv", "node", "--id", &name, "--listen", &listen, "--join", &members,
         ];
         arguments.extend(self.fast.then_some("--fast"));
         demo.spawn(self.port(id), &arguments)

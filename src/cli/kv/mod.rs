@@ -22,11 +22,10 @@ use std::process::ExitCode;
 pub(crate) use self::cli::Arguments;
 use self::cli::Command;
 use crate::cluster::output::{Done, Output};
-use crate::cluster::{program, runtime};
+use crate::cluster::runtime;
 
 pub(crate) fn run(Arguments { json, command }: Arguments) -> ExitCode {
-    program::limit_exit_drain();
-    let out = Output { json };
+    let out = Output { name: "kv", json };
     runtime::run(out, main(command, out))
 }
 
