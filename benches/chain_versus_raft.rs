@@ -1,4 +1,5 @@
-//! Chain replication compared with the Raft store: `cargo bench --bench chain_versus_raft`.
+//! Chain replication compared with the Raft store:
+//! `cargo bench -p aqueduct-clusters --bench chain_versus_raft`.
 //!
 //! Both have three nodes in this process, with default settings and real disks. The Raft store is
 //! also the chain's control plane. Where a link is impaired, every node is reached through a relay

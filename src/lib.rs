@@ -176,7 +176,8 @@ pub mod sim {
     pub use aqueduct_sim::*;
 }
 
-// The Rust blocks of these pages are doctests. `tests/checks/manual` includes the other pages.
+// The Rust blocks of these pages are doctests. rustdoc only type-checks a block that is marked
+// `no_run,standalone_crate`, which saves the time to generate its code.
 #[cfg(all(doctest, feature = "runtime"))]
 #[doc = include_str!("../README.md")]
 struct Readme;
@@ -196,3 +197,23 @@ struct Rpc;
 #[cfg(all(doctest, feature = "runtime"))]
 #[doc = include_str!("../docs/TROUBLESHOOTING.md")]
 struct Troubleshooting;
+
+#[cfg(all(doctest, feature = "secure", feature = "sim-tokio", feature = "trace"))]
+#[doc = include_str!("../docs/TUTORIAL.md")]
+struct Tutorial;
+
+#[cfg(all(doctest, feature = "secure", feature = "tokio"))]
+#[doc = include_str!("../docs/SECURITY.md")]
+struct Security;
+
+#[cfg(all(doctest, feature = "raft", feature = "secure"))]
+#[doc = include_str!("../docs/RAFT.md")]
+struct Raft;
+
+#[cfg(all(doctest, feature = "kv", feature = "secure"))]
+#[doc = include_str!("../docs/KV.md")]
+struct Kv;
+
+#[cfg(all(doctest, feature = "chain"))]
+#[doc = include_str!("../docs/CHAIN.md")]
+struct Chain;

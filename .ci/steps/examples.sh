@@ -12,13 +12,13 @@ verified() { grep '^verified: sha256' | sed 's/^/= /'; }
 step_examples() {
     local bin=target/debug/examples source name
     use_scratch
-    cargo build --examples
-    for source in examples/{,clusters/}*.rs examples/*/main.rs; do
+    cargo build --workspace --examples
+    for source in examples/*.rs examples/*/main.rs; do
         name=$(basename "${source%/main.rs}" .rs)
         case $name in
         echo) echo_between "$bin" "$bin" ;;
         file_transfer) file_between "$bin" "$bin" ;;
-        # tests/programs/examples runs these.
+        # tests/programs/examples and tests/rpc run these.
         echo_server | echo_client | delivery_receipt | sensor_feed | secure_tokio | heartbeats) continue ;;
         keygen) continue ;; # step_secure_examples runs it.
         sim_trace) timeout 120 "$bin/sim_trace" slow-start -o "$scratch/start.sqlog" ;;

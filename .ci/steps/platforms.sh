@@ -14,7 +14,7 @@ with_native() {
     need_apt ip iproute2
     need_apt nft nftables
     need_apt socat socat
-    env -u CARGO_BUILD_TARGET -u CARGO_INCREMENTAL cargo build --bin aqueduct
+    env -u CARGO_BUILD_TARGET -u CARGO_INCREMENTAL cargo build -p aqueduct-cli
     timeout -k 5 600 tests/shell/cli_platform.sh target/debug/aqueduct "$@" | sed 's/^/= /'
 }
 
@@ -22,9 +22,10 @@ portable_modules=({files,logs,metrics,mismatch,platforms,trees,tunnel}::)
 
 # platform_tests [ARGUMENT...]: the blocking and tokio streams, the tunnel and file transfers.
 platform_tests() {
-    cargo test --no-run --test={conformance,cli}
-    timeout 600 cargo test --test conformance -- "$@"
-    timeout 900 cargo test --test cli -- "${portable_modules[@]}" "$@"
+    local test=(cargo test -p aqueduct-tests -p aqueduct-cli)
+    "${test[@]}" --no-run --test={api,cli}
+    timeout 600 "${test[@]}" --test api -- conformance:: "$@"
+    timeout 900 "${test[@]}" --test cli -- "${portable_modules[@]}" "$@"
 }
 
 # Debian's Wine has no preloader. A randomized heap sometimes covers an address that Windows fixes,
@@ -53,9 +54,10 @@ END
 step_windows() {
     need_wine
     cross x86_64-pc-windows-gnu x86_64-w64-mingw32-gcc "$wine"
-    cargo check --tests --examples
+    cargo check --workspace --tests --examples
     # Wine reports some TCP resets as a clean end. The two controls show that with plain sockets.
-    { timeout 900 cargo test --test cli control_tcp || true; } | grep -o '0 passed; 2 failed'
+    { timeout 900 cargo test -p aqueduct-tests -p aqueduct-cli --test cli control_tcp || true; } |
+        grep -o '0 passed; 2 failed'
     # Wine may keep the TCP connections of a killed process open. The exchange kills a native server.
     platform_tests --skip={control_tcp,blocked_stderr_stalls,stalled_connection_blocks,a_killed_server}
     # Without cargo, the linker would not find the import libraries that winapi bundles.
@@ -74,7 +76,7 @@ step_macos() {
     [ -e "$tools/macos/TargetConditionals.h" ] ||
         echo '#define TARGET_OS_OSX 1' >"$tools/macos/TargetConditionals.h"
     CFLAGS_aarch64_apple_darwin="-nostdlibinc -DRING_CORE_NOSTDLIBINC -I$tools/macos" \
-        cargo check --tests --examples
+        cargo check --workspace --tests --examples
 }
 
 cross_musl() {
@@ -134,7 +136,7 @@ step_gvisor() {
     need_apt runsc runsc
     need_apt jq jq
     use_scratch
-    tests=$(cargo test --no-run --test cli --message-format json |
+    tests=$(cargo test --workspace --no-run --test cli --message-format json |
         jq -r 'select(.profile.test).executable')
     timeout 300 unshare -nm runsc --root "$scratch" --network=none --ignore-cgroups \
         do "$tests" platforms:: | cat

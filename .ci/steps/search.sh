@@ -27,10 +27,10 @@ step_seeds() {
     while ((spent < SEARCH_SECONDS)); do
         suite=${suites[round++ % ${#suites[@]}]} number=$SRANDOM
         command="${AQUEDUCT_FULL:+AQUEDUCT_FULL=$AQUEDUCT_FULL }AQUEDUCT_SEED_SET=$number"
-        command+=" PROPTEST_RNG_SEED=$number cargo test $suite${AQUEDUCT_FULL:+ -- --include-ignored}"
+        command+=" PROPTEST_RNG_SEED=$number cargo test --workspace $suite${AQUEDUCT_FULL:+ -- --include-ignored}"
         [[ $suite != *accidents* ]] ||
             command="CLUSTER_SEEDS=$((8 * $(nproc))) CLUSTER_SEEDS_AT_ONCE=$((2 * $(nproc))) $command"
-        cargo test --no-run $suite
+        cargo test --workspace --no-run $suite
         start=$SECONDS
         timeout 7200 env $command 2>&1 | sed 's/^SLOW /= &/' || fail "replay: $command"
         spent=$((spent + SECONDS - start))

@@ -28,7 +28,7 @@ step_documentation() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-dep
 
 step_runner() { tests/shell/ci_runner.sh; }
 
-step_tidy() { cargo test --test tidy; }
+step_tidy() { cargo test -p aqueduct-tidy; }
 
 # Keeps the README's first command quick to build.
 step_dependencies() {
@@ -37,10 +37,7 @@ step_dependencies() {
         -Zunstable-options --unit-graph | grep -oE '"pkg_id":"[^"]*"' | sort -u)
     count=$(wc -l <<<"$packages")
     echo "= file_transfer builds $count packages"
-    [ "$count" -le 100 ] || fail "the limit is 100 packages"
-    if grep -E '#(openraft|redb|criterion|shuttle)@' <<<"$packages"; then
-        fail "file_transfer must not build these; does a default member enable aqueduct/raft?"
-    fi
+    [ "$count" -le 85 ] || fail "the limit is 85 packages"
 }
 
 deny() {

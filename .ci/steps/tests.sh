@@ -5,10 +5,10 @@ step_tests() {
     need_apt ip iproute2
     need_apt nft nftables
     need_apt mkfs.ext4 e2fsprogs
-    timeout 1500 cargo test
-    # Some tests call cargo. With another environment, they would invalidate this build.
+    timeout 1500 cargo test --workspace
+    # A test may call cargo. With another environment, it would invalidate this build.
     local again
-    again=$(cargo test --no-run 2>&1 && cargo test-transport --no-run 2>&1)
+    again=$(cargo test --workspace --no-run 2>&1)
     if grep Compiling <<<"$again"; then fail "the tests made cargo compile again"; fi
 }
 
@@ -31,8 +31,7 @@ step_non_root() {
     local variable
     [ "$(id -u)" -eq 0 ] || fail "this step needs root, to run the tests as the user nobody"
     variable=CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER
-    cargo build --examples
-    cargo build --features secure --example secure_tokio
+    cargo build --workspace --examples
     ulimit -Sn 1024
     # Without $CARGO the tests use the examples as built, and write nothing to target/.
     export "$variable=setpriv --reuid 65534 --regid 65534 --clear-groups env -u CARGO"
@@ -40,7 +39,7 @@ step_non_root() {
         --workspace --exclude={aqueduct-tidy,aqueduct-core-tests}
 }
 
-api_suites() { timeout 900 cargo test --test={loopback,std_api,conformance,tokio_api,mio_api}; }
+api_suites() { timeout 900 cargo test --test api -- --skip differential::; }
 
 step_socket_modes() {
     AQUEDUCT_BUSY_POLL=off api_suites
@@ -50,22 +49,20 @@ step_socket_modes() {
 
 # The socket backend of other systems, with their errors injected.
 step_portable() {
-    local test=(timeout 1500 cargo test --features aqueduct-net/_portable)
-    # `drain` also waits for the streams of other tests, which no ICMP error ends here.
-    local alone=drain_waits_for_what_was_written
     for AQUEDUCT_EMULATE in macos windows; do
         export AQUEDUCT_EMULATE
-        "${test[@]}" --test={loopback,std_api,conformance,tokio_api} -- --skip "$alone"
-        "${test[@]}" --test std_api "$alone" | grep '^test result: ok. 1 passed'
+        timeout 1500 cargo test --features aqueduct-net/_portable --test api -- \
+            --skip={differential,mio_api}::
     done
 }
 
-# No member of the workspace enables this feature, so `cargo test` leaves out its unit tests.
+# No member of the workspace enables this feature, so `cargo test --workspace` leaves out its tests.
 step_hyper() {
     timeout 900 cargo test "${unoptimized[@]}" -p aqueduct-net --features hyper --lib tokio::hyper:: |
         tee target/ci/hyper.out
     grep -q '^test result: ok. [1-9]' target/ci/hyper.out || fail "no test ran"
-    local example=(timeout 900 cargo run --example sim_http --features sim,axum,hyper)
+    local example=(timeout 900 cargo run --locked --manifest-path examples/ecosystem/Cargo.toml
+        --features sim --example sim_http)
     "${example[@]}" >target/ci/sim_http.out
     # The second run must see another wall clock.
     sleep 1
@@ -90,9 +87,9 @@ step_tcp() {
 step_cluster_keys() {
     local program
     need_apt curl curl
-    CLUSTER_KEYS=1 timeout 1500 cargo test --test clusters -- --include-ignored --skip sim:: \
+    CLUSTER_KEYS=1 timeout 1500 cargo test --workspace --test clusters -- --include-ignored --skip sim:: \
         {cluster,contention,deposed,directories,failover,members,operations,progress,recovery,wrong_data}::
-    cargo build --bin aqueduct
+    cargo build -p aqueduct-cli
     for program in kv chain; do
         timeout 300 tests/shell/kv_with_keys.sh $program target/debug/aqueduct | sed 's/^/= /'
     done
@@ -100,7 +97,7 @@ step_cluster_keys() {
 
 step_bad_disks() {
     need_apt mkfs.ext4 e2fsprogs
-    cargo build --bin aqueduct
+    cargo build -p aqueduct-cli
     timeout 900 tests/shell/kv_bad_disk.sh target/debug/aqueduct | sed 's/^/= /'
 }
 

@@ -36,6 +36,6 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup toolchain install 1.100.1 --profile minimal && rustup default 1.100.1
       # The tests of `platform_tests` in .ci/steps/platforms.sh. Other suites assume Linux.
-      - run: cargo test --locked --test conformance
+      - run: 'cargo test --locked --workspace --test api conformance::'
       - if: ${{ !cancelled() }}
-        run: 'cargo test --locked --test cli -- files:: logs:: metrics:: mismatch:: platforms:: trees:: tunnel::'
+        run: 'cargo test --locked --workspace --test cli -- files:: logs:: metrics:: mismatch:: platforms:: trees:: tunnel::'

@@ -22,6 +22,7 @@ pub use crate::local::{
 };
 pub use crate::monitor::{Monitor, since_quorum};
 pub use crate::net::{Contact, Errand, Link};
+#[cfg(feature = "node")]
 pub use crate::node::{apply_proposals, recode_backup, recode_snapshot, start_on};
 pub use crate::private::{make_private, private_file};
 pub use crate::replicated::{Adapter, Replicated};

@@ -42,6 +42,11 @@
 //! aqueduct enables openraft's features `serde` and `tokio-rt`. It supports neither `single-threaded`
 //! nor a codec other than postcard.
 
+#![cfg_attr(
+    not(feature = "node"),
+    allow(dead_code, unused_imports, reason = "some parts serve only `RaftNode`")
+)]
+
 mod admission;
 mod applied;
 mod audit;
@@ -67,6 +72,7 @@ mod log;
 mod machine;
 mod monitor;
 mod net;
+#[cfg(feature = "node")]
 mod node;
 mod private;
 mod profile;
@@ -91,6 +97,7 @@ pub use local::Leader;
 pub use log::{CorruptionLocation, LogConfig, OpenError, RedbLog};
 pub use machine::{Previous, StateMachine, Upgrade};
 pub use net::{ClassHealth, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
+#[cfg(feature = "node")]
 pub use node::{NodeConfig, NodeError, NodeStatus, RaftNode, RequestError, RestoreError};
 pub use profile::RaftProfile;
 pub use reads::{ReadBatcher, ReadError};

@@ -558,28 +558,30 @@ fn full_backlog_blocks_connects_until_an_accept() {
 #[cfg(target_os = "linux")]
 #[test]
 fn failed_connects_leak_no_sockets() {
-    let sockets = || {
-        let links = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
-        links
-            .filter_map(|entry| std::fs::read_link(entry.path()).ok())
-            .filter(|link| link.to_string_lossy().starts_with("socket:"))
-            .count()
-    };
-    let free = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))
-        .unwrap()
-        .local_addr()
-        .unwrap();
-    for _ in 0..300 {
-        assert_eq!(
-            Stream::connect(free).unwrap_err().kind(),
-            ErrorKind::ConnectionRefused
-        );
-    }
-    // The event loop closes sockets asynchronously, and concurrent tests hold a few of their own.
-    assert!((0..1_000_000).any(|_| {
-        thread::yield_now();
-        sockets() < 150
-    }));
+    crate::isolated(|| {
+        let sockets = || {
+            let links = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+            links
+                .filter_map(|entry| std::fs::read_link(entry.path()).ok())
+                .filter(|link| link.to_string_lossy().starts_with("socket:"))
+                .count()
+        };
+        let free = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))
+            .unwrap()
+            .local_addr()
+            .unwrap();
+        for _ in 0..300 {
+            assert_eq!(
+                Stream::connect(free).unwrap_err().kind(),
+                ErrorKind::ConnectionRefused
+            );
+        }
+        // The event loop closes sockets asynchronously.
+        assert!((0..1_000_000).any(|_| {
+            thread::yield_now();
+            sockets() < 150
+        }));
+    });
 }
 
 /// Reads to EOF with `read_bytes`, retaining one in `every` chunks. Then checks that the retained

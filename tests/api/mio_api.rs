@@ -1,5 +1,4 @@
 //! Tests of streams and listeners in a single-threaded mio event loop.
-#![cfg(target_os = "linux")]
 
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};

@@ -1,5 +1,6 @@
 //! Tests of RPC and of failure detection.
 
 mod blocking;
+mod example;
 mod simulated;
 mod tokio;

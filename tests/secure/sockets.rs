@@ -1,4 +1,4 @@
-//! The blocking, tokio and mio APIs and RPC over loopback.
+//! The blocking, tokio and mio APIs over loopback.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, UdpSocket};
@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use aqueduct::msg::{self, Hello, RpcClient, RpcServer};
 use aqueduct::sim::content;
 use aqueduct::{Config, Listener, Stream};
 use aqueduct_secure::rustls::pki_types::PrivatePkcs8KeyDer;
@@ -178,19 +177,4 @@ fn a_mio_listener_accepts_an_authenticated_connection() {
         }
     };
     assert_eq!(accepted.peer_key(), Some(keys.client.public_key()));
-}
-
-#[test]
-fn an_rpc_handler_sees_the_key_of_its_caller() {
-    let keys = Keys::new();
-    let [client, server] = keys.securities().map(|it| Config::new().with_security(it));
-    let listener = Listener::bind_with(LOOPBACK, &server).unwrap();
-    let stream = Stream::connect_with(listener.local_addr().unwrap(), &client).unwrap();
-    let server = RpcServer::new(Hello::default(), msg::ServerConfig::default(), |cx, _| {
-        Ok(cx.peer_key.as_ref().unwrap().der().to_vec().into())
-    });
-    server.serve_stream(listener.accept().unwrap().0).unwrap();
-    let client = RpcClient::over(stream, Hello::default(), msg::ClientConfig::default()).unwrap();
-    let seen = client.call(1, bytes::Bytes::new()).unwrap();
-    assert_eq!(seen, keys.client.public_key().der());
 }

@@ -17,7 +17,7 @@ mutate() {
     ! cmp -s "$file" "$file.original" || { echo "error: '$1' no longer matches $file" && exit 1; }
     for filter in "${@:4}"; do
         target=(-p aqueduct-chain --lib)
-        [[ $filter == *tests::* ]] || target=(--test clusters) filter=chain::$filter
+        [[ $filter == *tests::* ]] || target=(-p aqueduct-clusters --test clusters) filter=chain::$filter
         cargo test --quiet "${target[@]}" --no-run 2>build.log || { cat build.log && exit 1; }
         # Only the full tier's model has a middle replica.
         tier=()

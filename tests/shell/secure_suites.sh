@@ -38,4 +38,4 @@ END
 
 # Each line of the list is a test that depends on plaintext mode, and the reason.
 mapfile -t skips < <(sed -n 's/^\([a-z][a-z0-9_:]*\) .*/--skip=\1/p' tests/secure/plaintext_only.txt)
-timeout 1500 cargo test --no-fail-fast --test={loopback,std_api,conformance,tokio_api,mio_api} -- "${skips[@]}"
+timeout 1500 cargo test --test api -- --skip=differential:: "${skips[@]}"

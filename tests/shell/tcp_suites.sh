@@ -14,4 +14,4 @@ grep -q 'tcp: TcpMode::Only,' src/proto/config.rs
 # The kernel's listener has the TCP port, so give aqueduct another.
 sed -i -E 's/\b(Listener::bind|Stream::connect)\(address\)/\1((address.ip(), address.port() - 10_000))/' \
     tests/api/differential/sequence.rs
-timeout 1500 cargo test --no-fail-fast --test={conformance,differential}
+timeout 1500 cargo test --test api -- conformance:: differential::

@@ -1,9 +1,11 @@
-//! Loopback addresses, a watchdog, polling for a condition, and verifiable test data.
+//! Loopback addresses, a watchdog, waiting for a condition or a future, and verifiable test data.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::mpsc;
-use std::thread;
+use std::pin::pin;
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Poll, Wake};
+use std::thread::{self, Thread};
 use std::time::Duration;
 
 /// A test case that runs longer than this is considered hung, and fails.
@@ -55,6 +57,26 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
         let _ = timer.recv_timeout(Duration::from_millis(1));
     }
     panic!("did not happen within ten seconds: {what}");
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Runs `future` on this thread, without an async runtime.
+pub fn block_on<F: Future>(future: F) -> F::Output {
+    let waker = Arc::new(Unpark(thread::current())).into();
+    let mut future = pin!(future);
+    loop {
+        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(output) => return output,
+            Poll::Pending => thread::park(),
+        }
+    }
 }
 
 /// Returns eight bytes of the pseudorandom test data for `seed`. They vary with `index`, so

@@ -29,15 +29,16 @@ pub(crate) const TOOLS: &[(&str, &str)] = &[
 
 const COMPARISON: &str = "build --release --manifest-path benches/compare/Cargo.toml --bin";
 const LINKEM: &str = "build --release --manifest-path benches/linkem/Cargo.toml --bin";
-const BENCH: &str = "bench --no-run --bench";
 
 /// Each program of this project, and the arguments before its name with which cargo builds it.
 pub(crate) const BUILDS: &[(&str, &str)] = &[
-    // With an example, cargo selects the same features as for the benchmarks.
-    ("aqueduct", "build --release --example sim_trace --bin"),
-    ("chain_versus_raft", BENCH),
+    ("aqueduct", "build --release -p aqueduct-cli --bin"),
+    (
+        "chain_versus_raft",
+        "bench -p aqueduct-clusters --no-run --bench",
+    ),
     ("fleet", COMPARISON),
-    ("instructions", BENCH),
+    ("instructions", "bench --no-run --bench"),
     ("kv_versus_etcd", COMPARISON),
     ("linkem", LINKEM),
     ("path", COMPARISON),

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Stream, in_each_flavor, pair};
-use crate::{BASIC, RACERS, ROUNDS, TRIES, Tally};
+use crate::conformance::{BASIC, RACERS, ROUNDS, TRIES, Tally};
 
 const SHORT: Duration = Duration::from_millis(1);
 

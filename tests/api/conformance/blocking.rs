@@ -9,7 +9,7 @@ use aqueduct::{Listener, Stream};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 
-use crate::{BASIC, RACERS, ROUNDS, TRIES, Tally};
+use crate::conformance::{BASIC, RACERS, ROUNDS, TRIES, Tally};
 
 const SHORT: Duration = Duration::from_millis(1);
 

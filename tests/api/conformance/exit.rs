@@ -23,7 +23,10 @@ fn everything_arrives_after_main_returns() {
     let config = Config::new().with_receive_window(WINDOW);
     let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
     let mut child = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "exit::everything_arrives_after_main_returns"])
+        .args([
+            "--exact",
+            "conformance::exit::everything_arrives_after_main_returns",
+        ])
         .env(PARENT, listener.local_addr().unwrap().to_string())
         .stdout(Stdio::null())
         .spawn()

@@ -12,10 +12,10 @@ use std::time::Duration;
 use aqueduct::Stream;
 use aqueduct_testkit::wait::bytes_from;
 
-use crate::Log;
-use crate::differences::Difference;
-use crate::operations::{BYTES_MAX, Operation, Step};
-use crate::sockets::{DEADLINE, Event, Outcome, Socket, now, wait_until};
+use super::Log;
+use super::differences::Difference;
+use super::operations::{BYTES_MAX, Operation, Step};
+use super::sockets::{DEADLINE, Event, Outcome, Socket, now, wait_until};
 
 /// The timeout of a blocking read that has nothing to return.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(2);

@@ -7,10 +7,10 @@ use std::sync::{Mutex, MutexGuard};
 
 use aqueduct::{Listener, Stream};
 
-use crate::Log;
-use crate::connection::{Connection, Handle};
-use crate::operations::{Operation, Step};
-use crate::sockets::{DEADLINE, connect_kernel, now, wait_until};
+use super::Log;
+use super::connection::{Connection, Handle};
+use super::operations::{Operation, Step};
+use super::sockets::{DEADLINE, connect_kernel, now, wait_until};
 
 /// The ports for listeners. They are below the ephemeral range, so the kernel cannot assign one to
 /// another socket while a listener is being rebound.

@@ -12,7 +12,7 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use socket2::{Domain, SockRef, Type};
 
-use crate::operations::BYTES_MAX;
+use super::operations::BYTES_MAX;
 
 /// The timeout for an event that the test expects to occur.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::yield_now;
 
 use super::{Listener, Stream, in_each_flavor, pair};
-use crate::within_polls;
+use crate::tokio_api::within_polls;
 
 /// The transfer size. It exceeds the send and receive buffers, so both sides have to wait.
 const LEN: usize = 6 << 20;

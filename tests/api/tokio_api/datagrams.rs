@@ -7,7 +7,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{in_each_flavor, pair};
-use crate::within_polls;
+use crate::tokio_api::within_polls;
 
 #[test]
 fn datagrams_arrive_while_stream_data_is_unread() {

@@ -13,7 +13,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, with_watchdog};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::in_each_flavor;
+use crate::tokio_api::in_each_flavor;
 
 fn read_all(mut stream: impl Read) -> String {
     let mut text = String::new();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use aqueduct::tokio::{Endpoint, Listener, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::in_each_flavor;
+use crate::tokio_api::in_each_flavor;
 
 const LONG: Duration = Duration::from_secs(30);
 

@@ -8,7 +8,7 @@ use aqueduct::tokio::{Listener, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::{FLAVORS, in_each_flavor, pair};
+use crate::tokio_api::{FLAVORS, in_each_flavor, pair};
 
 #[test]
 fn stream_converts_between_blocking_and_async() {

@@ -1,34 +1,11 @@
 //! Checks that host names resolve on executors other than tokio.
 
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake};
-use std::thread::{self, Thread};
+use std::thread;
 
 use aqueduct::Config;
-use aqueduct::discovery::tokio::Resolve;
 use aqueduct::tokio::{Endpoint, Listener, Stream};
-use aqueduct_testkit::wait::with_watchdog;
+use aqueduct_testkit::wait::{block_on, with_watchdog};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-fn block_on<F: Future>(future: F) -> F::Output {
-    let waker = Arc::new(Unpark(thread::current())).into();
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
-    }
-}
 
 #[test]
 fn host_names_resolve_without_a_runtime() {
@@ -57,12 +34,6 @@ fn host_names_resolve_without_a_runtime() {
             assert_eq!(stream.peer_addr().unwrap(), there);
         });
     });
-}
-
-#[test]
-fn service_discovery_resolves_host_names_without_a_runtime() {
-    let addresses = block_on("localhost:7000".resolve()).unwrap();
-    assert!(addresses[0].ip().is_loopback() && addresses[0].port() == 7_000);
 }
 
 #[test]

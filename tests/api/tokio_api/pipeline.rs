@@ -8,7 +8,7 @@ use aqueduct::{Listener, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::Flavor;
+use crate::tokio_api::Flavor;
 
 const BATCH: usize = 7 << 20;
 

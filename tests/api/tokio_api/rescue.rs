@@ -11,7 +11,7 @@ use aqueduct::tokio::{Listener, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 
-use crate::{FLAVORS, Flavor, in_each_flavor, pair};
+use crate::tokio_api::{FLAVORS, Flavor, in_each_flavor, pair};
 
 const LONG: Duration = Duration::from_secs(30);
 

@@ -12,7 +12,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, with_watchdog};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 
-use crate::{FLAVORS, pair};
+use crate::tokio_api::{FLAVORS, pair};
 
 #[test]
 fn streams_outlive_their_runtime() {

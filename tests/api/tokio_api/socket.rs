@@ -9,7 +9,7 @@ use aqueduct::{Config, Keepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::in_each_flavor;
+use crate::tokio_api::in_each_flavor;
 
 const BRIEFLY: Duration = Duration::from_millis(100);
 

@@ -10,7 +10,7 @@ use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::{in_each_flavor, pair, within_polls};
+use crate::tokio_api::{in_each_flavor, pair, within_polls};
 
 #[test]
 fn cancelled_connect_leaves_no_open_connection() {
@@ -87,7 +87,7 @@ fn connect_tries_next_address_while_first_is_unresponsive() {
 fn try_read_works_while_runtime_is_idle() {
     // The current-thread runtime is not running, so `try_read` must receive from the socket itself.
     aqueduct_testkit::wait::with_watchdog(|| {
-        let runtime = crate::FLAVORS[0].build();
+        let runtime = crate::tokio_api::FLAVORS[0].build();
         let (client, server) = runtime.block_on(pair());
         client.try_write(b"in passing").unwrap();
         let mut buf = [0; 16];

@@ -139,12 +139,11 @@ fn block_tags(page: &Source) -> impl Iterator<Item = &str> {
 
 #[test]
 fn every_rust_block_is_compiled() {
-    let libraries =
-        ["src/lib.rs", "tests/checks/manual/lib.rs"].map(|name| files(name, "").remove(0));
+    let library = files("src/lib.rs", "").remove(0);
     let mut wrong = Vec::new();
     for page in files("docs", ".md").iter().chain(&files("README.md", "")) {
         let include = format!("../{}\")]", page.name);
-        let is_included = (libraries.iter().flat_map(|library| library.text.lines()))
+        let is_included = (library.text.lines())
             .any(|line| line.starts_with("#[doc = include_str!(") && line.ends_with(&include));
         // rustdoc treats a block without a language as Rust.
         for tag in block_tags(page).filter(|tag| tag.is_empty() || tag.starts_with("rust")) {
@@ -153,13 +152,12 @@ fn every_rust_block_is_compiled() {
             }
         }
     }
-    let manifest = files("Cargo.toml", "").remove(0).text;
-    let (_, members) = manifest.split_once("\ndefault-members").unwrap();
-    if !members.contains("\"tests/checks/manual\"") {
-        wrong.push("Cargo.toml: tests/checks/manual is not a default member".into());
+    let manifest = files("tests/clusters/Cargo.toml", "").remove(0).text;
+    if !manifest.contains(r#"features = ["chain", "secure","#) {
+        wrong.push("tests/clusters/Cargo.toml: some pages need `chain` and `secure`".into());
     }
     assert_none(
         wrong,
-        "Include the page in src/lib.rs or tests/checks/manual/lib.rs, and use no_run instead of ignore.",
+        "Include the page in src/lib.rs, and use no_run instead of ignore.",
     );
 }

@@ -169,7 +169,7 @@ fn every_integration_test_is_listed_in_manifest() {
         let path = &source.name["tests/".len()..];
         let (directory, file) = path.rsplit_once('/').unwrap_or(("", path));
         // Each file in these directories is a target, because they have no root module.
-        let is_target = file == "main.rs" || ["", "api", "memory"].contains(&directory);
+        let is_target = file == "main.rs" || ["", "memory"].contains(&directory);
         if !is_target || manifest(&format!("tests/{directory}/Cargo.toml")).is_some() {
             continue;
         }

@@ -1,8 +1,8 @@
 //! Tests nodes in separate processes that are killed, paused, partitioned and replaced under load.
 //!
-//! * `KV_ROUNDS=100 cargo test --release --test clusters r4 -- --nocapture` kills a hundred leaders and
+//! * `KV_ROUNDS=100 cargo test --release -p aqueduct-clusters r4 -- --nocapture` kills a hundred leaders and
 //!   prints how long the cluster was unavailable. `KV_FAST=1` selects `RaftProfile::fast`.
-//! * `KV_SOAK=3600 cargo test --release --test clusters r22 -- --nocapture` runs the load for an hour.
+//! * `KV_SOAK=3600 cargo test --release -p aqueduct-clusters r22 -- --nocapture` runs the load for an hour.
 
 mod load;
 #[cfg(target_os = "linux")]

@@ -13,7 +13,7 @@
 //! write and the same state on every node.
 //!
 //! A run is determined by its seed, which a failure prints. To replay one, run `CLUSTER_SEED=17
-//! cargo test --test clusters r19`, and add `RUST_LOG=openraft=info` and `-- --nocapture` for openraft's
+//! cargo test -p aqueduct-clusters r19`, and add `RUST_LOG=openraft=info` and `-- --nocapture` for openraft's
 //! log. `CLUSTER_SEEDS=2000` sets the number of seeds.
 
 mod client;

@@ -111,19 +111,3 @@ fn secure_server_responds_only_to_the_trusted_client() {
     let expected = "the trusted client got HELLO\nthe unknown client got PermissionDenied";
     assert!(output.stdout.starts_with(expected), "{output:?}");
 }
-
-#[test]
-fn heartbeats_report_a_killed_peer() {
-    let mut peer = start("heartbeats", ["listen", ANY_PORT]);
-    let address = address_of(&mut peer);
-    let mut watcher = start("heartbeats", ["connect", &address]);
-    assert_eq!(watcher.line(), format!("{address} is up"));
-    peer.kill();
-    let output = watcher.finish();
-    output.expect(0);
-    // The verdict varies, because a busy machine may silence the peer before it is killed.
-    assert!(
-        output.stdout.starts_with(&format!("{address} is down")),
-        "{output:?}"
-    );
-}

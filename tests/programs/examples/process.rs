@@ -1,6 +1,5 @@
 //! Runs an example as a child process that a test can observe and stop.
 
-use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
@@ -197,22 +196,45 @@ fn read_all(mut stderr: ChildStderr) -> String {
     text
 }
 
-/// Returns the path of the example's executable. Under cargo, builds it first, because `cargo test
-/// --test` does not build examples.
+/// Returns the path of the example's executable. Under cargo, builds it if it is out of date,
+/// because `cargo test --test` does not build examples.
 pub(crate) fn program(example: &str) -> PathBuf {
-    static BUILT: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    static BUILDING: Mutex<()> = Mutex::new(());
     // The test executable is at target/PROFILE/build/PACKAGE/HASH/out/TEST.
     let test = std::env::current_exe().unwrap();
     let directory = test.ancestors().nth(5).unwrap();
-    let mut built = BUILT.lock().unwrap();
-    if let (Some(cargo), false) = (std::env::var_os("CARGO"), built.contains(example)) {
+    let program = directory.join("examples").join(example);
+    let program = program.with_extension(std::env::consts::EXE_EXTENSION);
+    let _building = BUILDING.lock().unwrap();
+    if let Some(cargo) = std::env::var_os("CARGO")
+        && is_current(&program) != Some(true)
+    {
         build(Path::new(&cargo), example, directory);
-        built.insert(example.to_owned());
     }
-    directory
-        .join("examples")
-        .join(example)
-        .with_extension(std::env::consts::EXE_EXTENSION)
+    program
+}
+
+/// Whether a program is newer than the lock file, and than the sources in its dep-info file.
+///
+/// Cargo itself cannot be asked. After `cargo test --workspace`, it would select other features for
+/// the example alone, and compile the library again.
+fn is_current(program: &Path) -> Option<bool> {
+    let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
+    let built = modified(program)?;
+    let rule = std::fs::read_to_string(program.with_extension("d")).ok()?;
+    // A backslash escapes a space in a path.
+    let sources = rule.split_once(": ")?.1.replace("\\ ", "\0");
+    let sources = sources.split_whitespace();
+    let sources = sources.map(|it| PathBuf::from(it.replace('\0', " ")));
+    let mut inputs = sources.chain([workspace().join("Cargo.lock")]);
+    Some(inputs.all(|input| modified(&input).is_some_and(|time| time <= built)))
+}
+
+fn workspace() -> &'static Path {
+    let mut directories = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    directories
+        .find(|it| it.join("Cargo.lock").exists())
+        .unwrap()
 }
 
 fn build(cargo: &Path, example: &str, directory: &Path) {
@@ -230,6 +252,11 @@ fn build(cargo: &Path, example: &str, directory: &Path) {
             command.env_remove(&name);
         }
     }
+    let features = match example {
+        "secure_tokio" => Some("--features=secure"),
+        "heartbeats" => Some("--features=rpc"),
+        _ => None,
+    };
     let status = command
         .args([
             "build",
@@ -239,9 +266,9 @@ fn build(cargo: &Path, example: &str, directory: &Path) {
             "--profile",
             profile,
         ])
-        .args((example == "secure_tokio").then_some("--features=secure"))
+        .args(features)
         .arg("--manifest-path")
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml"))
+        .arg(workspace().join("Cargo.toml"))
         .arg("--target-dir")
         .arg(directory.parent().unwrap())
         .status();

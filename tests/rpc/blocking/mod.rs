@@ -4,4 +4,5 @@ mod calls;
 mod calls_close;
 mod detect;
 mod pools;
+mod secure;
 mod threads;

@@ -6,6 +6,7 @@ mod close;
 mod connections;
 mod detect;
 mod hung;
+mod names;
 mod overload;
 mod pipes;
 mod pools;

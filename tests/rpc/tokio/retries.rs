@@ -13,8 +13,8 @@ use aqueduct::msg::{
     self, AtMostOnceConfig, CallOptions, Class, Hello, Mismatch, PoolConfig, RpcError, Sequencer,
     ServerConfig, Status, code,
 };
+use aqueduct::secure::{PrivateKey, Security};
 use aqueduct::tokio::{Listener, Stream};
-use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::tier;

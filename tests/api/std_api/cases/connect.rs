@@ -205,20 +205,22 @@ fn connect_to_port_zero_fails() {
 
 #[test]
 fn a_failed_connect_leaves_no_socket_behind() {
-    // Without /proc the count is `None`, and the descriptor check passes trivially.
-    let count = || std::fs::read_dir("/proc/self/fd").map(Iterator::count).ok();
-    each_ip(move |addr| {
-        let closed = closed_port(addr);
-        let attempt = || kind(TcpStream::connect(closed));
-        attempt();
-        let (before, rounds) = (count(), 50);
-        for _ in 0..rounds {
-            assert_eq!(attempt(), ErrorKind::ConnectionRefused);
-        }
-        let few = |now: Option<usize>| {
-            now.zip(before)
-                .is_none_or(|(now, before)| now < before + rounds / 2)
-        };
-        aqueduct_testkit::wait::eventually("the sockets are closed", || few(count()));
+    crate::isolated(|| {
+        // Without /proc the count is `None`, and the descriptor check passes trivially.
+        let count = || std::fs::read_dir("/proc/self/fd").map(Iterator::count).ok();
+        each_ip(move |addr| {
+            let closed = closed_port(addr);
+            let attempt = || kind(TcpStream::connect(closed));
+            attempt();
+            let (before, rounds) = (count(), 50);
+            for _ in 0..rounds {
+                assert_eq!(attempt(), ErrorKind::ConnectionRefused);
+            }
+            let few = |now: Option<usize>| {
+                now.zip(before)
+                    .is_none_or(|(now, before)| now < before + rounds / 2)
+            };
+            aqueduct_testkit::wait::eventually("the sockets are closed", || few(count()));
+        });
     });
 }

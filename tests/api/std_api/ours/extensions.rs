@@ -559,12 +559,14 @@ fn row_23_connect_rendezvous_rejects_a_zero_token() {
 
 #[test]
 fn drain_waits_for_what_was_written() {
-    each_ip(|addr| {
-        let (mut client, server) = pair(addr);
-        client.write_all(&bytes(5, 50_000)).expect("open");
-        drop(client);
-        assert!(drain(LONG), "everything is acknowledged");
-        assert_eq!(server.info().bytes_received, 50_000);
+    crate::isolated(|| {
+        each_ip(|addr| {
+            let (mut client, server) = pair(addr);
+            client.write_all(&bytes(5, 50_000)).expect("open");
+            drop(client);
+            assert!(drain(LONG), "everything is acknowledged");
+            assert_eq!(server.info().bytes_received, 50_000);
+        });
     });
 }
 

@@ -1,7 +1,7 @@
 //! Three processes replicate a counter with Raft, and survive the loss of their leader.
 //!
-//! `cargo run --example counter` runs all three and kills the leader. To run one yourself, add
-//! `-- ID DIRECTORY ADDRESS_1 ADDRESS_2 ADDRESS_3`.
+//! `cargo run --features raft --example counter` runs all three and kills the leader. To run one
+//! yourself, add `-- ID DIRECTORY ADDRESS_1 ADDRESS_2 ADDRESS_3`.
 
 use std::io::{BufRead, BufReader};
 use std::{collections::BTreeSet, env, net::UdpSocket, process::Command, time::Duration};

@@ -3,8 +3,6 @@
 //! `differences` lists what may differ. `AQUEDUCT_SEED=N` replays one sequence. Full buffers and
 //! calls that race with packets in flight are not covered, because their results depend on timing.
 
-#![cfg(target_os = "linux")]
-
 use std::fmt::Debug;
 use std::io::{self, Write};
 use std::ops::Range;
@@ -13,8 +11,8 @@ use std::{env, thread};
 
 use aqueduct_testkit::tier;
 
-use crate::differences::Counts;
-use crate::sockets::Outcome;
+use self::differences::Counts;
+use self::sockets::Outcome;
 
 mod connection;
 mod differences;
@@ -109,6 +107,10 @@ fn work(run: &Mutex<Run>) {
 
 #[test]
 fn random_call_sequences_match_kernel_tcp() {
+    crate::isolated(compare_sequences);
+}
+
+fn compare_sequences() {
     let replay = env::var("AQUEDUCT_SEED").ok();
     let replay = replay.map(|seed| seed.parse::<u64>().expect("AQUEDUCT_SEED is a number"));
     let seeds = replay.map_or(0..tier(400, 100_000), |seed| seed..seed + 1);

@@ -1,7 +1,7 @@
 //! Runs an axum server and hyper's client in the simulator, through 3% loss and a partition.
 //!
 //! ```text
-//! cargo run --example sim_http --features sim,axum,hyper
+//! cd examples/ecosystem && cargo run --features sim --example sim_http
 //! ```
 //!
 //! The output depends only on the seed, which `AQUEDUCT_SEED` sets. Your own program needs the features
