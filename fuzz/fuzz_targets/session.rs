@@ -89,7 +89,7 @@ fuzz_target!(|input: Input| {
         if let Op::Bytes(body) = op
             && let Ok(tree) = Postcard.decode::<Tree>(body)
         {
-            let encoded = Postcard.encode_checked(&tree);
+            let encoded = Postcard.encode(&tree);
             assert!(encoded.is_ok(), "both directions count the same levels");
         }
     }

@@ -453,7 +453,7 @@ impl Attempts {
 }
 
 fn encode<T: Serialize + DeserializeOwned>(request: &T) -> Result<Bytes, ChainError> {
-    let bytes = Postcard.encode_checked(request).map_err(invalid)?;
+    let bytes = Postcard.encode(request).map_err(invalid)?;
     match bytes.len() {
         0..=MESSAGE_BYTES_MAX => Ok(bytes),
         len => Err(invalid(format!(

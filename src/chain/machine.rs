@@ -133,7 +133,7 @@ impl<S: StateMachine> State<S> {
                     Lookup::New => {
                         let response = self.machine.apply(self.index, command);
                         // An unreadable response is sent as an empty one, which the client reports.
-                        let response = Postcard.encode_checked(&response).unwrap_or_default();
+                        let response = Postcard.encode(&response).unwrap_or_default();
                         self.sessions.record(session, seq, response.clone());
                         Outcome::Applied(response)
                     }

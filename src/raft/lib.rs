@@ -20,7 +20,7 @@
 //!
 //! ## Proposals
 //!
-//! Check each command with `Postcard::encode_checked` before you propose it. The log refuses an entry
+//! Check each command with `Postcard.encode` before you propose it. The log refuses an entry
 //! that it could not read back, and openraft stops after any error of its log.
 //!
 //! Give each proposal a timeout. A leader that is cut off or removed never learns what has become of

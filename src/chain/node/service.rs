@@ -260,7 +260,7 @@ fn respond<T: Serialize>(result: &Result<T, Rejection>) -> Result<Reply, Status>
 fn respond_checked<T: Serialize + DeserializeOwned>(
     result: &Result<T, Rejection>,
 ) -> Result<Reply, Status> {
-    reply(Postcard.encode_checked(result))
+    reply(Postcard.encode(result))
 }
 
 fn reply(encoded: Result<Bytes, CodecError>) -> Result<Reply, Status> {

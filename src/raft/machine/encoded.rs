@@ -29,9 +29,7 @@ pub(crate) trait Machine: Any + Send {
 impl<S: StateMachine> Machine for S {
     fn apply_encoded(&mut self, index: u64, command: &[u8]) -> Result<Response, CodecError> {
         let response = self.apply(index, decode_accepted(command)?);
-        Ok(Postcard
-            .encode_checked(&response)
-            .map_err(|it| it.to_string()))
+        Ok(Postcard.encode(&response).map_err(|it| it.to_string()))
     }
 
     fn duplicate(&self) -> Box<dyn Machine> {

@@ -107,17 +107,6 @@ impl Postcard {
         Ok(bytes.into())
     }
 
-    /// The same as [`Codec::encode`].
-    ///
-    /// # Errors
-    /// [`CodecError::Encode`], which names the likely cause.
-    pub fn encode_checked<T: Serialize + DeserializeOwned>(
-        &self,
-        value: &T,
-    ) -> Result<Bytes, CodecError> {
-        self.encode(value)
-    }
-
     /// Like [`Codec::encode`], with a limit on the size. The work on a value that exceeds
     /// it does not grow with the value.
     ///
