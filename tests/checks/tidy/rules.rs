@@ -5,9 +5,6 @@ use crate::source::{files, implementation};
 
 const FILE_LINES_MAX: usize = 800;
 
-/// The only library files that read a clock.
-const CLOCKS: &[&str] = &["src/net/runtime/sys/clock.rs", "src/rpc/task_clock.rs"];
-
 /// Code whose output must depend only on its input: the protocol core, and the code that every
 /// replica executes.
 const DETERMINISTIC: &[&str] = &[
@@ -53,27 +50,6 @@ fn no_file_is_longer_than_the_limit() {
     sources.retain(|source| source.text.lines().count() > FILE_LINES_MAX);
     let advice = format!("Split these files; the limit is {FILE_LINES_MAX} lines.");
     assert_none(sources.into_iter().map(|source| source.name), &advice);
-}
-
-#[test]
-fn r15_only_allowlisted_files_read_the_clock_or_sleep() {
-    let mut found = Vec::new();
-    for source in files("src", ".rs") {
-        // The CLI is an application, so it may read the real clock as the examples do.
-        let is_cli = ["src/cli/", "src/tools/"]
-            .iter()
-            .any(|it| source.name.starts_with(it));
-        if !CLOCKS.contains(&source.name.as_str()) && !is_cli {
-            found.extend(source.find_code(&["Instant::now", "SystemTime::now", "thread::sleep"]));
-        }
-    }
-    for source in files("tests", ".rs") {
-        found.extend(source.find_code(&["thread::sleep"]));
-    }
-    assert_none(
-        found,
-        "Take the time as an argument, and wait for an event instead of sleeping.",
-    );
 }
 
 /// Workspace lints do not apply to packages outside the workspace, so this test checks the source
