@@ -2,7 +2,6 @@
 
 use std::io::{self, IsTerminal, Read, Write};
 
-use aqueduct_chain::internal::Fault;
 use aqueduct_chain::{ChainClient, ReadFrom, Store, VALUE_BYTES_MAX};
 use aqueduct_kv::Expect;
 use serde_json::json;
@@ -128,12 +127,12 @@ async fn status(client: &ChainClient<Store>, out: Output) -> Done {
     }
 }
 
-/// Names the problem that best explains the others: a disk, then a link, then mere waiting.
+/// Names every problem, because a replica that merely waits does not know the cause.
 fn summarize(causes: &[(u64, String)]) -> Option<String> {
-    let [disk, waiting] = [Fault::Disk, Fault::Commits].map(|it| it.to_string());
-    let rank = |(_, cause): &&(u64, String)| (*cause != disk, *cause == waiting);
-    let (id, cause) = causes.iter().min_by_key(rank)?;
-    Some(format!("writes cannot commit; replica {id}: {cause}"))
+    let named = causes
+        .iter()
+        .map(|(id, cause)| format!("; replica {id}: {cause}"));
+    (!causes.is_empty()).then(|| format!("writes cannot commit{}", String::from_iter(named)))
 }
 
 #[cfg(test)]
@@ -141,12 +140,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_prefers_a_concrete_cause() {
-        let faults = [Fault::Commits, Fault::Successor(3), Fault::Disk];
-        let causes = Vec::from_iter((1..).zip(faults.map(|it| it.to_string())));
-        for (count, (id, cause)) in (1..).zip(&causes) {
-            let expected = format!("writes cannot commit; replica {id}: {cause}");
-            assert_eq!(summarize(&causes[..count]), Some(expected));
-        }
+    fn the_summary_names_every_cause() {
+        assert_eq!(summarize(&[]), None);
+        let summary = summarize(&[(1, "it waits".into()), (3, "its disk hangs".into())]);
+        let expected = "writes cannot commit; replica 1: it waits; replica 3: its disk hangs";
+        assert_eq!(summary.as_deref(), Some(expected));
     }
 }
