@@ -27,8 +27,6 @@ pub(crate) mod sparse;
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 pub(crate) use redundancy::repair_packets;
 pub(crate) use restorer::{Incoming, Restorer};
 pub(crate) use schedule::{Due, Flight, Schedule};
@@ -38,15 +36,6 @@ pub(crate) use spare::{Load, Spare};
 /// The minimum RTT for FEC. Below it, a retransmission is about as fast, and loss is usually caused
 /// by congestion.
 pub(crate) const RTT_MIN: Duration = Duration::from_millis(5);
-
-/// The codes that both sides have.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Codes {
-    /// Copies and the sliding code.
-    Sliding,
-    /// The sparse code too.
-    Sparse,
-}
 
 /// Returns whether a DGRAM with this `offset` field is a repair packet.
 pub(crate) fn is_repair(id: u64) -> bool {

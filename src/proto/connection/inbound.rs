@@ -270,7 +270,7 @@ impl Connection {
                 });
                 Ok(AckDue::Now)
             }
-            Body::Dgram { id, payload } if self.buffers.fec.codes().is_some() && is_repair(*id) => {
+            Body::Dgram { id, payload } if self.buffers.fec.is_enabled() && is_repair(*id) => {
                 self.process_repair(now, *id, payload)
             }
             Body::Dgram { payload, .. } if self.process_datagram(payload) => Ok(AckDue::Soon),

@@ -7,7 +7,6 @@ use super::ack::Acks;
 use super::mtu::Mtu;
 use super::{Connection, Ingress, Phase};
 use crate::error::ResetCode;
-use crate::fec::Codes;
 use crate::handshake::{Action, Answer, Context, Established, FragmentSet, Handshake};
 use crate::limits::DEFAULT_ACK_DELAY;
 use crate::time::Time;
@@ -176,10 +175,7 @@ impl Connection {
         }
         let has = |feature| self.config.fec() && params.has(feature);
         if has(Options::REPAIR) && has(Options::SLIDING) {
-            self.buffers.fec.enable(match has(Options::SPARSE) {
-                true => Codes::Sparse,
-                false => Codes::Sliding,
-            });
+            self.buffers.fec.enable();
             self.recovery.allow_late_repair_acks();
         }
         let peer_idle_timeout = params.idle_timeout.filter(|timeout| !timeout.is_zero());

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::format::{self, HEADER_BYTES, MARK, NOTICE, copy_payload};
 use super::redundancy::{LOSS_MAX, sparse_cells};
 use super::sparse::{CELLS_MAX, SparseRepair};
-use super::{Codes, SlidingRepair, Spare, repair_packets};
+use super::{SlidingRepair, Spare, repair_packets};
 use crate::limits::REPAIR_BLOCK_BYTES_MAX;
 use crate::range_set::RangeSet;
 use crate::stream::SendBuffer;
@@ -49,7 +49,6 @@ pub(crate) struct Flight {
     /// The number of probe timeouts in a row.
     pub(crate) timeouts: u32,
     pub(crate) is_ack_due: bool,
-    pub(crate) codes: Codes,
     /// The largest payload of a packet.
     pub(crate) room: usize,
 }
@@ -142,7 +141,7 @@ impl Schedule {
     /// Prepares a notice, and returns true, if `unsent` bytes are the first that may get a coded block.
     /// A peer that has seen no loss would not retain the bytes that it needs to decode it.
     pub(crate) fn announce(&mut self, flight: &Flight, unsent: usize) -> bool {
-        let is_due = !self.has_announced && flight.codes == Codes::Sparse && unsent > flight.room;
+        let is_due = !self.has_announced && unsent > flight.room;
         if is_due {
             self.has_announced = true;
             self.ready.push_front(format::join([0, NOTICE, 0], &[]));
@@ -290,14 +289,14 @@ impl Schedule {
     }
 }
 
-/// Returns the payloads that protect a block of `len` bytes, if it needs any that the peer can use.
+/// Returns the payloads that protect a block of `len` bytes, if it needs any.
 fn block_payloads(flight: &Flight, data: &[&[u8]], len: usize) -> Option<Vec<Vec<u8>>> {
     if len > 0 && HEADER_BYTES + len <= flight.room {
         let copies = repair_packets(1, flight.loss).into();
         return Some(vec![copy_payload(&data.concat())?; copies]);
     }
     let cells = sparse_cells(len, flight.room, flight.loss);
-    (flight.codes == Codes::Sparse).then(|| SparseRepair::encode(data, cells, flight.room))?
+    SparseRepair::encode(data, cells, flight.room)
 }
 
 #[cfg(test)]

@@ -159,9 +159,6 @@ impl Tls {
     }
 
     fn set_exchange(&mut self, mut exchange: Exchange) {
-        if self.peer.has(Options::FRAGMENT_STATUS) {
-            exchange.flight.enable_status();
-        }
         if self
             .peer
             .rtt

@@ -88,7 +88,7 @@ impl Options<'_> {
     pub(crate) const FRAGMENT_STATUS: u32 = 32;
     /// The FEATURES bit for repair packets with the sliding code.
     pub(crate) const SLIDING: u32 = 64;
-    /// The FEATURES bit for repair packets with the sparse code.
+    /// The FEATURES bit for repair packets with the sparse code. Release 0.3.0 reads it.
     pub(crate) const SPARSE: u32 = 128;
 
     /// Returns the FEATURES to announce.

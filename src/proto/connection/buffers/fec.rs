@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::fec::{Codes, Restorer, Schedule};
+use crate::fec::{Restorer, Schedule};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(in crate::connection) struct Fec {
-    /// `None` unless both sides allow repair packets.
-    codes: Option<Codes>,
+    /// Whether both sides allow repair packets.
+    is_enabled: bool,
     bytes_sent: u64,
     recovered: u64,
     /// The state of each direction, which exists only while a lossy path is in use.
@@ -18,12 +18,12 @@ pub(in crate::connection) struct Fec {
 }
 
 impl Fec {
-    pub(in crate::connection) fn enable(&mut self, codes: Codes) {
-        self.codes = Some(codes);
+    pub(in crate::connection) fn enable(&mut self) {
+        self.is_enabled = true;
     }
 
-    pub(in crate::connection) fn codes(&self) -> Option<Codes> {
-        self.codes
+    pub(in crate::connection) fn is_enabled(&self) -> bool {
+        self.is_enabled
     }
 
     pub(in crate::connection) fn has_schedule(&self) -> bool {

@@ -21,7 +21,7 @@ use crate::wire::{Batch, Kind, Offset, len_u64};
 impl Connection {
     /// Returns whether repair packets are allowed, and can save time on this path.
     pub(in crate::connection) fn is_fec_useful(&self) -> bool {
-        self.buffers.fec.codes().is_some()
+        self.buffers.fec.is_enabled()
             && self.recovery.rtt().min_rtt() >= Some(RTT_MIN)
             && !self.reach.routing.is_over_tcp()
     }
@@ -99,7 +99,6 @@ impl Connection {
             rtt: self.recovery.rtt().expected(),
             timeouts: self.recovery.pto_count(),
             is_ack_due: self.acks.is_due(now),
-            codes: self.buffers.fec.codes()?,
             room: usize::from(self.datagram_size()) - self.header_len(),
         })
     }

@@ -1,16 +1,16 @@
 //! Tests forward error correction. The integration tests measure its effect.
 
 use super::*;
+use crate::fec::SlidingRepair;
 use crate::fec::sparse::SparseRepair;
-use crate::fec::{Codes, SlidingRepair};
 use crate::limits::REPAIR_DECODES_PER_SECOND;
 use crate::wire::{Kind, PacketBuilder};
 
 /// Returns a pair whose client has lost one of its twenty packets.
 fn lossy_pair() -> Pair {
     let mut pair = Pair::open(Config::default());
-    pair.client.buffers.fec.enable(Codes::Sparse);
-    pair.server().buffers.fec.enable(Codes::Sparse);
+    pair.client.buffers.fec.enable();
+    pair.server().buffers.fec.enable();
     for number in 0..20 {
         if number == 10 {
             lose_data(&mut pair, 1);

@@ -9,7 +9,7 @@ fn sent_buffer() -> SendBuffer {
 
 /// Runs for a second at 5% loss and an RTT of 160 ms. `event` may change the flight in each
 /// millisecond. Returns each packet's time, the bytes that it covers, and those that it carries.
-fn packets(codes: Codes, event: impl Fn(usize, &mut Flight)) -> Vec<[usize; 3]> {
+fn packets(event: impl Fn(usize, &mut Flight)) -> Vec<[usize; 3]> {
     let mut flight = Flight {
         now: Time::ZERO,
         acked: Offset::ZERO,
@@ -20,7 +20,6 @@ fn packets(codes: Codes, event: impl Fn(usize, &mut Flight)) -> Vec<[usize; 3]> 
         loss: 0.05,
         timeouts: 0,
         is_ack_due: false,
-        codes,
         room: 1_400,
     };
     let (mut schedule, mut sent) = (Schedule::default(), Vec::new());
@@ -49,7 +48,7 @@ fn messages(list: &[(usize, u64)]) -> impl Fn(usize, &mut Flight) {
 }
 
 fn lone_message(event: fn(usize, &mut Flight)) -> Vec<usize> {
-    let sent = packets(Codes::Sliding, |now, flight| {
+    let sent = packets(|now, flight| {
         messages(&[(0, 200)])(now, flight);
         event(now, flight);
     });
@@ -81,7 +80,7 @@ fn silent_peer_gets_repair_for_three_timeouts() {
 
 #[test]
 fn messages_share_rounds_that_fit_the_larger_one() {
-    let sent = packets(Codes::Sliding, messages(&[(0, 400), (20, 16), (40, 16)]));
+    let sent = packets(messages(&[(0, 400), (20, 16), (40, 16)]));
     assert_eq!(
         sent,
         [[10, 400, 400], [30, 416, 400], [50, 432, 16], [90, 432, 16]]
@@ -90,13 +89,13 @@ fn messages_share_rounds_that_fit_the_larger_one() {
 
 #[test]
 fn block_takes_over_the_rounds_of_the_message_before_it() {
-    let sent = packets(Codes::Sliding, messages(&[(0, 100), (20, 600)]));
+    let sent = packets(messages(&[(0, 100), (20, 600)]));
     assert_eq!(sent, [[10, 100, 100], [30, 700, 700], [30, 700, 700]]);
 }
 
 #[test]
 fn rounds_fit_a_path_whose_mtu_falls() {
-    let sent = packets(Codes::Sliding, |now, flight| {
+    let sent = packets(|now, flight| {
         messages(&[(0, 510)])(now, flight);
         flight.room = if now < 20 { 1_400 } else { 500 };
     });
@@ -104,17 +103,16 @@ fn rounds_fit_a_path_whose_mtu_falls() {
 }
 
 #[test]
-fn block_begins_where_the_reports_end_and_needs_a_peer_with_its_code() {
+fn block_begins_where_the_reports_end() {
     let event = |now, flight: &mut Flight| {
         messages(&[(0, 100_000)])(now, flight);
         flight.reported = Offset::new(30_000);
     };
-    let sent = packets(Codes::Sparse, event);
+    let sent = packets(event);
     assert!(
         sent.len() == 11 && sent.iter().all(|it| it[..2] == [10, 70_000]),
         "{sent:?}"
     );
-    assert_eq!(packets(Codes::Sliding, event), [[0; 3]; 0]);
 }
 
 #[test]

@@ -33,8 +33,6 @@ pub(super) struct Flight {
     /// The positions in `fragments` of the current transmission, of which `sent` have left.
     burst: Vec<usize>,
     sent: usize,
-    /// Whether both sides use status packets. Otherwise the whole flight is always repeated.
-    has_status: bool,
     /// The most fragments that this flight repeats without proof of their loss.
     unproven_max: usize,
     is_status_due: bool,
@@ -59,17 +57,12 @@ impl Flight {
             fragments: Vec::new(),
             burst: Vec::new(),
             sent: 0,
-            has_status: false,
             unproven_max: UNPROVEN_MAX,
             is_status_due: false,
             reports_loss: false,
             round: 0,
             may_start_round: true,
         }
-    }
-
-    pub(super) fn enable_status(&mut self) {
-        self.has_status = true;
     }
 
     pub(super) fn repeat_only_lost(&mut self) {
@@ -108,7 +101,7 @@ impl Flight {
             .burst
             .get(self.sent)
             .map(|at| self.fragments[*at].bytes.len());
-        fragment.or((self.has_status && self.is_status_due).then_some(Status::BYTES))
+        fragment.or(self.is_status_due.then_some(Status::BYTES))
     }
 
     /// Returns the ID and the payload of the next packet. `held` is for a status.
@@ -169,7 +162,7 @@ impl Flight {
     /// Handles the peer's status, while this side has received `held`. Returns true if a client
     /// has started another round.
     pub(super) fn on_status(&mut self, status: Status, held: u128) -> bool {
-        if self.side == Side::Client && (status.round != self.round || !self.has_status) {
+        if self.side == Side::Client && status.round != self.round {
             return false;
         }
         for fragment in &mut self.fragments {
@@ -215,7 +208,7 @@ impl Flight {
 
     /// Returns the fragments to repeat while it is not known whether they are lost.
     fn unproven(&self) -> Vec<usize> {
-        let repeats = !self.has_status || self.missing().count() <= self.unproven_max;
+        let repeats = self.missing().count() <= self.unproven_max;
         self.missing().filter(|_| repeats).collect()
     }
 
@@ -244,7 +237,6 @@ mod tests {
     /// Returns a flight of ten fragments that have been sent once.
     fn flight(side: Side) -> Flight {
         let mut flight = Flight::new(side);
-        flight.enable_status();
         (0..10).for_each(|it| flight.push((FragmentId::clear(it), [it].into())));
         assert_eq!(sent(&mut flight).len(), 11);
         flight
@@ -291,14 +283,6 @@ mod tests {
         client.on_timeout();
         assert_eq!(sent(&mut client), [Status::ID]);
         assert_eq!(answer(&mut client, 0, 0x1ff), [9, Status::ID]);
-    }
-
-    #[test]
-    fn peer_without_status_gets_the_whole_flight() {
-        let mut server = flight(Side::Server);
-        server.has_status = false;
-        server.on_repetition();
-        assert_eq!(sent(&mut server), Vec::from_iter(0..10));
     }
 
     #[test]
