@@ -79,24 +79,24 @@ fn new_client_spares_a_complete_upload_that_the_target_has_yet_to_read() {
 }
 
 #[test]
-fn older_server_gets_only_requests_of_its_version() {
+fn server_of_version_2_is_asked_to_upgrade() {
     let (sandbox, config) = (Sandbox::new(), Config::new().with_datagram_max(2));
     let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
     let udp = listener.local_addr().unwrap();
+    let output = sandbox.run(&format!("tunnel connect {udp} --stdio --insecure"));
+    output.expect(11, "the server is too old; upgrade it");
+}
+
+#[test]
+fn dead_run_is_forgotten_at_a_server_of_version_1() {
+    let (sandbox, listener) = (Sandbox::new(), Listener::bind("127.0.0.1:0").unwrap());
+    let udp = listener.local_addr().unwrap();
     let command = format!("tunnel connect {udp} --listen 127.0.0.1:0 --insecure");
     let files = || Vec::from_iter(fs::read_dir(sandbox.path(RUNS)).unwrap().flatten());
-    let checked = || {
-        let mut request = [0; 10];
-        let mut streams = listener.incoming().flatten();
-        streams.find(|mut it| Read::read_exact(&mut it, &mut request).is_ok());
-        assert_eq!(&request, b"aqtunl\0\x02\x01\x02");
-    };
     let first = sandbox.serve(&command);
-    checked();
     let dead = files()[0].path();
     drop(first);
     let (second, _) = sandbox.serve(&command);
-    checked();
     eventually("the dead run is forgotten", || !dead.exists());
     second.signal("TERM");
     second.finish().expect(0, "");

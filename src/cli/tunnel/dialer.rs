@@ -78,13 +78,13 @@ impl Dialer {
         Ok((stream, permit))
     }
 
-    /// Has the server reset the connections of a dead run. An older server cannot.
+    /// Has the server reset the connections of a dead run. A server of version 1 cannot.
     pub(super) async fn end(&self, run: RunId) -> Result<(), Error> {
         let (mut stream, _permit) = self.connect(false).await?;
         let (run, action, name) = (Some(run), Action::End, ServiceName::default());
         let ended = async {
             stream.set_zero_linger()?;
-            if request::has_runs(&stream)? {
+            if request::is_supported(&stream)? {
                 request::send(&mut stream, Request { run, action, name }).await?;
                 request::confirmation(&mut stream).await?;
                 stream.set_linger(None)?;

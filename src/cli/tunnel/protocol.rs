@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 /// The highest version that this side supports.
 pub(super) const VERSION: u16 = 3;
 /// The first version whose requests can have a [`RunId`].
-pub(super) const VERSION_WITH_RUNS: u8 = 3;
+const VERSION_WITH_RUNS: u8 = 3;
 /// The datagram limits that announce a version with requests. Any other limit means version 1.
 pub(super) const VERSIONS: RangeInclusive<usize> = 2..=63;
 /// The size of the preface, the version and the length of the body.

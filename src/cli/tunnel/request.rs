@@ -6,16 +6,12 @@ use aqueduct::tokio::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::pipe;
-use super::protocol::{Action, HEADER, Request, ServiceName, VERSION_WITH_RUNS, VERSIONS};
+use super::protocol::{Action, HEADER, Request, ServiceName, VERSIONS};
 use crate::transport::Server;
 
 /// Returns whether the peer has announced version 2 or later in the handshake.
 pub(super) fn is_supported(stream: &Stream) -> io::Result<bool> {
     Ok(version(stream)? > 1)
-}
-
-pub(super) fn has_runs(stream: &Stream) -> io::Result<bool> {
-    Ok(version(stream)? >= VERSION_WITH_RUNS.into())
 }
 
 /// Returns the peer's highest version.
@@ -31,19 +27,15 @@ fn version(stream: &Stream) -> io::Result<usize> {
 }
 
 /// Sends `request`. A server of version 1 would pass it on to its target, and so gets nothing.
-pub(super) async fn send(stream: &mut Stream, mut request: Request) -> io::Result<()> {
+pub(super) async fn send(stream: &mut Stream, request: Request) -> io::Result<()> {
     stream.set_zero_linger()?;
     Server::Tunnel.check(stream.blocking())?;
-    if !has_runs(stream)? {
-        request.run = None;
-    }
-    if is_supported(stream)? {
-        return stream.write_all(&request.encode()).await;
-    }
-    if request.name.is_empty() {
-        return Ok(());
-    }
-    let why = "the server is no tunnel, or is too old for named services";
+    let why = match version(stream)? {
+        1 if request.name.is_empty() => return Ok(()),
+        1 => "the server is no tunnel, or is too old for named services",
+        2 => "the server is too old; upgrade it",
+        _ => return stream.write_all(&request.encode()).await,
+    };
     Err(io::Error::new(ErrorKind::InvalidData, why))
 }
 
