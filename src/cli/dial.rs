@@ -1,14 +1,12 @@
 //! Resolves a peer's name, and connects to the first of its addresses that responds.
 
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use aqueduct::tokio::resolvable;
-use tokio::sync::watch;
+use aqueduct_net::names::Name;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use crate::error::{Code, Error, log};
 
@@ -17,97 +15,23 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The delay between the starts of two attempts (RFC 8305 s5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// A `HOST:PORT` that is resolved for each connection. While the resolver fails or hangs, the
-/// addresses from the last successful lookup are used.
-pub(crate) struct Name {
-    text: String,
-    state: watch::Sender<Lookups>,
+/// Starts the first lookup of a `HOST:PORT` that is resolved for each connection.
+pub(crate) fn name(text: &str) -> Name {
+    let name = Name::new(text, |name, why| {
+        log(format_args!(
+            "warning: cannot resolve {name}: {why}; using its last addresses"
+        ));
+    });
+    name.prefetch();
+    name
 }
 
-#[derive(Default)]
-struct Lookups {
-    /// When the running lookup began. Connections share it, so a hung resolver blocks one thread.
-    running_since: Option<Instant>,
-    addresses: Vec<SocketAddr>,
-    /// Why the latest lookup failed.
-    error: Option<String>,
-}
-
-impl Name {
-    /// Starts the first lookup.
-    pub(crate) fn new(text: String) -> Arc<Self> {
-        let state = watch::Sender::default();
-        let name = Arc::new(Name { text, state });
-        if name.text.parse::<SocketAddr>().is_err() {
-            name.look_up();
-        }
-        name
-    }
-
-    pub(crate) fn as_str(&self) -> &str {
-        &self.text
-    }
-
-    pub(crate) async fn resolve(self: &Arc<Self>) -> Result<Vec<SocketAddr>, Error> {
-        if let Ok(address) = self.text.parse() {
-            return Ok(vec![address]);
-        }
-        let mut changes = self.state.subscribe();
-        let began = self.look_up();
-        let finished = async {
-            _ = changes.wait_for(|it| it.running_since != Some(began)).await;
-        };
-        let is_known = !self.state.borrow().addresses.is_empty();
-        match is_known {
-            true => _ = timeout_at(began + LOOKUP_TIMEOUT, finished).await,
-            false => finished.await,
-        }
-        let state = self.state.borrow();
-        if state.addresses.is_empty() {
-            let why = state.error.as_deref().unwrap_or_default();
-            let text = format!("cannot resolve {}: {why}", self.text);
-            return Err(Error::new(Code::Resolve, text));
-        }
-        Ok(state.addresses.clone())
-    }
-
-    /// Starts a lookup unless one is running, and returns when it began.
-    fn look_up(self: &Arc<Self>) -> Instant {
-        if let Some(began) = self.state.borrow().running_since {
-            return began;
-        }
-        let (name, began) = (self.clone(), Instant::now());
-        self.state.send_modify(|it| it.running_since = Some(began));
-        let started = crate::threads::spawn(move || {
-            let found = resolvable(&name.text).to_socket_addrs().map(Vec::from_iter);
-            name.state.send_modify(|it| it.finish(&name.text, found));
-        });
-        if let Err(error) = started {
-            self.state
-                .send_modify(|it| it.finish(&self.text, Err(error)));
-        }
-        began
-    }
-}
-
-impl Lookups {
-    fn finish(&mut self, name: &str, found: io::Result<Vec<SocketAddr>>) {
-        self.running_since = None;
-        let why = match found {
-            Ok(addresses) if !addresses.is_empty() => {
-                (self.addresses, self.error) = (addresses, None);
-                return;
-            }
-            Ok(_) => "it has no address".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        if self.error.is_none() && !self.addresses.is_empty() {
-            log(format_args!(
-                "warning: cannot resolve {name}: {why}; using its last addresses"
-            ));
-        }
-        self.error = Some(why);
-    }
+/// Returns the addresses of `name`, or its last ones while the resolver fails or hangs.
+pub(crate) async fn resolve(name: &Name) -> Result<Vec<SocketAddr>, Error> {
+    name.resolve_within(LOOKUP_TIMEOUT).await.map_err(|why| {
+        let text = format!("cannot resolve {}: {why}", name.as_str());
+        Error::new(Code::Resolve, text)
+    })
 }
 
 /// Races `addresses` as `Stream::connect` does (RFC 8305), for TCP and for endpoints of one family.

@@ -21,6 +21,9 @@ mod listener;
 #[cfg(all(feature = "mio", target_os = "linux"))]
 pub mod mio;
 pub mod monitor;
+#[cfg(feature = "_names")]
+#[doc(hidden)]
+pub mod names;
 mod options;
 mod race;
 mod runtime;

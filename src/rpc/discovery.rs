@@ -4,7 +4,7 @@
 //! use a service registry. Connection attempts to the resolved addresses race, as in
 //! [`Stream::connect`](aqueduct_net::Stream::connect).
 
-pub(crate) mod names;
+pub(crate) mod last;
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};

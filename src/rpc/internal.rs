@@ -2,7 +2,6 @@
 
 mod nodes;
 
-pub use crate::discovery::names::Names;
 pub use crate::msg::backoff::Backoff;
 pub use crate::msg::codec::decode_accepted;
 pub use crate::msg::codec::fingerprint::Fingerprint;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use aqueduct::Config;
 use aqueduct::tokio::{Endpoint, Stream};
+use aqueduct_net::names::Name;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 use super::connects::Connects;
@@ -13,7 +14,7 @@ use super::protocol::{Action, Request, RunId, ServiceName};
 use super::retry::Progress;
 use super::service::{self, Options};
 use super::{pipe, request};
-use crate::dial::{Name, race, wildcard};
+use crate::dial::{self, race, wildcard};
 use crate::error::Error;
 use crate::explain;
 
@@ -25,7 +26,7 @@ const DESCRIPTORS_PER_OWN_SOCKET: usize = 32;
 /// Gives each connection its own UDP socket, which can fail over. If the descriptor limit is too
 /// low for that, further connections share one socket per address family.
 pub(super) struct Dialer {
-    server: Arc<Name>,
+    server: Name,
     run: Option<RunId>,
     own_sockets: Semaphore,
     shared: Arc<Shared>,
@@ -50,7 +51,7 @@ impl Dialer {
             .max(descriptors / DESCRIPTORS_PER_OWN_SOCKET)
             .clamp(1, Semaphore::MAX_PERMITS);
         Dialer {
-            server: Name::new(server),
+            server: dial::name(&server),
             run,
             own_sockets: Semaphore::new(own_sockets),
             shared: Arc::new(Shared {
@@ -99,7 +100,7 @@ impl Dialer {
         &self,
         is_forward: bool,
     ) -> Result<(Stream, Option<SemaphorePermit<'_>>), Error> {
-        let addresses = self.server.resolve().await?;
+        let addresses = dial::resolve(&self.server).await?;
         let permit = self.own_sockets.try_acquire().ok();
         let connect = || async {
             match permit {

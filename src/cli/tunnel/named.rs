@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use aqueduct_net::names::Name;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::loopback;
 use super::protocol::ServiceName;
 use crate::address::{ListenAddress, accept_any, host_and_port};
-use crate::dial::{Name, race};
+use crate::dial::{self, race};
 use crate::error::{Code, Error, announce, log};
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -61,7 +61,7 @@ pub(super) fn files(text: &str) -> Result<Named<Vec<PathBuf>>, &'static str> {
 pub(super) fn targets(flags: Vec<Named<String>>) -> Result<BTreeMap<ServiceName, Target>, Error> {
     let mut targets = BTreeMap::new();
     for Named { name, value } in flags {
-        let target = Target(Name::new(value));
+        let target = Target(dial::name(&value));
         if targets.insert(name.clone(), target).is_some() {
             let text = format!("there is more than one --to {name}");
             return Err(Error::new(Code::Usage, text));
@@ -72,7 +72,7 @@ pub(super) fn targets(flags: Vec<Named<String>>) -> Result<BTreeMap<ServiceName,
 
 /// A TCP server to which this side connects.
 #[derive(Clone)]
-pub(super) struct Target(Arc<Name>);
+pub(super) struct Target(Name);
 
 impl Target {
     pub(super) async fn connect(&self) -> Result<TcpStream, Error> {
@@ -81,7 +81,7 @@ impl Target {
             Error::new(Code::Connect, text)
         };
         let connect = async {
-            let addresses = self.0.resolve().await?;
+            let addresses = dial::resolve(&self.0).await?;
             race(&addresses, loopback::connect).await.map_err(failed)
         };
         // Box the future, so that its memory is freed once the connection is open.

@@ -11,12 +11,13 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use aqueduct_net::names::Names;
 use aqueduct_net::tokio::Stream;
 use aqueduct_proto::config::Keepalive;
 use aqueduct_proto::error::CloseReason;
 use aqueduct_proto::time::Time;
 use aqueduct_raft::internal::is_client_compatible;
-use aqueduct_rpc::internal::{Names, TaskClock, connection_class};
+use aqueduct_rpc::internal::{TaskClock, connection_class};
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{self, CallOptions, Class, Codec, Hello, Mismatch, Postcard, RpcError};
 use bytes::Bytes;
@@ -351,7 +352,7 @@ impl Connections {
             }
             _ => RpcError::NotSent(error.to_string()).into(),
         };
-        let addresses = self.names.resolve(address).await.map_err(not_sent)?;
+        let addresses = self.names.get(address).resolve().await.map_err(not_sent)?;
         let stream = Stream::connect_with(&addresses[..], &self.config.transport)
             .await
             .map_err(not_sent)?;

@@ -9,9 +9,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use aqueduct_net::names::Names;
 use aqueduct_net::tokio::{Endpoint, Stream};
 use aqueduct_proto::time::Time;
-use aqueduct_rpc::internal::{Backoff, Names, TaskClock};
+use aqueduct_rpc::internal::{Backoff, TaskClock};
 use aqueduct_rpc::msg::tokio::RpcClient;
 use aqueduct_rpc::msg::{ClientConfig, Health, Hello, RpcError};
 use tokio::sync::{Semaphore, watch};
@@ -133,10 +134,10 @@ impl Target {
     /// handshake would be slow to notice that the path works again, because its SYN retransmissions
     /// back off.
     pub(super) async fn handshake(self) -> Result<RpcClient, String> {
-        // Resolve only once, because an abandoned lookup keeps occupying a blocking thread.
         let to = self
             .names
-            .resolve_within(&self.addr, self.backoff_max)
+            .get(&self.addr)
+            .resolve_within(self.backoff_max)
             .await;
         let to: Arc<[SocketAddr]> = to.map_err(|error| error.to_string())?.into();
         // There is no middlebox on loopback.

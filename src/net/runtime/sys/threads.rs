@@ -9,7 +9,7 @@
 //! | `aqueduct-exit` | Starts with the first socket, and closes the streams at the exit |
 //! | `aqueduct-offer` | Offers a dropped listener's sockets to other processes, for a restart |
 //! | `aqueduct-relay` | Relays packets after a restart, in the old and in the new process |
-//! | `aqueduct-lookup` | Resolves a host name for an async call outside a tokio runtime |
+//! | `aqueduct-lookup` | Resolves a host name for a cluster or a tunnel, or for an async call outside a tokio runtime |
 //! | `aqueduct-timer` | Waits for an async timeout on systems without timerfd |
 
 use std::io;

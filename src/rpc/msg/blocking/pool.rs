@@ -18,7 +18,7 @@ use super::client::RpcClient;
 use super::eager_task;
 use super::runtime::{LazyRuntime, Purpose, Runtime, not_sent};
 use crate::discovery::Resolve;
-use crate::discovery::names::Names;
+use crate::discovery::last::LastAddresses;
 use crate::msg::client_config::{CallOptions, ClientConfig};
 use crate::msg::error::RpcError;
 use crate::msg::hello::Hello;
@@ -145,9 +145,8 @@ impl Pool {
         // name may resolve to another address.
         let timeout = config.attempt_timeout(stream.connect_timeout());
         let stream = stream.with_connect_timeout(timeout);
-        let last = Names::default();
-        let connect =
-            move |_| Stream::connect_with(&last.update((), target.resolve())?[..], &stream);
+        let last = LastAddresses::default();
+        let connect = move |_| Stream::connect_with(&last.update(target.resolve())?[..], &stream);
         Pool::with(connect, hello, config)
     }
 

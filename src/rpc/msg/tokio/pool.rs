@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use super::client::RpcClient;
 use super::spawn::{SpawnDriver, as_task};
-use crate::discovery::names::Names;
+use crate::discovery::last::LastAddresses;
 use crate::discovery::tokio::Resolve;
 use crate::msg::client_config::{CallOptions, ClientConfig};
 use crate::msg::error::RpcError;
@@ -193,13 +193,13 @@ impl Pool {
         // Limit the duration of a connection attempt. By the time its caller stops waiting, the
         // name may resolve to another address.
         let timeout = config.attempt_timeout(stream.connect_timeout());
-        let last = Names::default();
+        let last = LastAddresses::default();
         let known = Arc::new((target, last, stream.with_connect_timeout(timeout)));
         let connect = move |_| {
             let known = known.clone();
             async move {
                 let (target, last, stream) = &*known;
-                Stream::connect_with(&last.update((), target.resolve().await)?[..], stream).await
+                Stream::connect_with(&last.update(target.resolve().await)?[..], stream).await
             }
         };
         Pool::with(connect, hello, config)
