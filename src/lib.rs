@@ -71,9 +71,9 @@
 //! | In place of | If | Use | Feature |
 //! |---|---|---|---|
 //! | `std::net::TcpStream` | Every peer has aqueduct | [`aqueduct::Stream`](Stream) | Default |
-//! | | Some peers have only TCP | `aqueduct::dual::Stream` | `dual` |
-//! | `tokio::net::TcpStream` | Every peer has aqueduct | `aqueduct::tokio::Stream` | `tokio` |
-//! | | Some peers have only TCP | `aqueduct::dual::tokio::Stream` | `tokio` |
+//! | | Some peers have only TCP | [`aqueduct::dual::Stream`](dual::Stream) | `dual` |
+//! | `tokio::net::TcpStream` | Every peer has aqueduct | [`aqueduct::tokio::Stream`](crate::tokio::Stream) | `tokio` |
+//! | | Some peers have only TCP | [`aqueduct::dual::tokio::Stream`](dual::tokio::Stream) | `tokio` |
 //! | `mio::net::TcpStream` | Every peer has aqueduct | `aqueduct::mio::Stream` (Linux) | `mio` |
 //!
 //! The `dual` types have no secure mode, so use TLS above them. If every peer has aqueduct but some
@@ -93,31 +93,31 @@
 //! | Feature | Adds |
 //! |---|---|
 //! | `runtime` (default) | [`Stream`], [`Listener`], [`Endpoint`] and [`monitor`] |
-//! | `dual` | `aqueduct::dual`, whose streams and listeners also speak plain TCP |
-//! | `tokio` | `aqueduct::tokio`, which follows `tokio::net`, and `dual` |
+//! | `dual` | [`dual`], whose streams and listeners also speak plain TCP |
+//! | `tokio` | [`tokio`](crate::tokio), which follows `tokio::net`, and `dual` |
 //! | `futures` | The `futures-io` traits for those streams |
 //! | `axum`, `hyper`, `tonic` | Adapters for these libraries, in `aqueduct::tokio` |
 //! | `mio` | `aqueduct::mio`, which follows `mio::net` (Linux) |
-//! | `secure` | `aqueduct::secure`: authentication and encryption, by rustls |
-//! | `sim` | `aqueduct::sim`, a deterministic network simulator |
-//! | `sim-tokio` | `aqueduct::sim::tokio`, which runs a tokio program in it. It is for `[dev-dependencies]`, because it enables tokio's `test-util` |
+//! | `secure` | [`secure`]: authentication and encryption, by rustls |
+//! | `sim` | [`sim`], a deterministic network simulator |
+//! | `sim-tokio` | [`sim::tokio`], which runs a tokio program in it. It is for `[dev-dependencies]`, because it enables tokio's `test-util` |
 //! | `trace` | qlog traces, enabled by `Config::with_trace_dir` |
-//! | `rpc` | `aqueduct::{msg, detect, clock, discovery}`: RPC, failure detection, logical clocks; and `tokio` |
-//! | `raft` | `aqueduct::raft`, your state machine on Raft, and its parts for openraft |
+//! | `rpc` | [`msg`], [`detect`], [`clock`] and [`discovery`]: RPC, failure detection, logical clocks; and `tokio` |
+//! | `raft` | [`raft`], your state machine on Raft, and its parts for openraft |
 //! | `single-term-leader` | One leader per term in `raft` and `kv`, as the command has it. It changes the stored data |
-//! | `kv` | `aqueduct::kv`, a replicated key-value store |
-//! | `chain` | `aqueduct::chain`, chain replication with `kv` as its control plane |
+//! | `kv` | [`kv`], a replicated key-value store |
+//! | `chain` | [`chain`], chain replication with `kv` as its control plane |
 //!
-//! # Protocol internals
-//!
-//! The sans-I/O core is public for custom drivers, controllers and fuzzers: [`connection`],
-//! [`endpoint`], [`drive`], [`wire`], [`congestion`], [`crypto`], [`limits`] and [`time`]. Most
-//! applications do not need these modules.
-//!
-//! A custom driver uses [`drive`], as aqueduct's own do. `docs/UPGRADING.md` says which items later
-//! releases keep.
+//! Custom drivers, congestion controllers and fuzzers use the modules in [`protocol`].
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(
+    not(all(feature = "chain", feature = "secure", feature = "sim-tokio")),
+    allow(
+        rustdoc::broken_intra_doc_links,
+        reason = "this page links to every feature"
+    )
+)]
 
 #[cfg(feature = "chain")]
 #[doc(inline)]
@@ -149,20 +149,30 @@ pub use aqueduct_proto::{
     TcpState, Transport,
 };
 #[doc(inline)]
-pub use aqueduct_proto::{
-    config, congestion, connection, crypto, drive, endpoint, error, limits, time, wire,
-};
+pub use aqueduct_proto::{config, error};
+// The reference lists these in `protocol`, apart from what applications use.
+#[doc(hidden)]
+pub use aqueduct_proto::{congestion, connection, crypto, drive, endpoint, limits, time, wire};
 #[cfg(feature = "raft")]
 #[doc(inline)]
 pub use aqueduct_raft as raft;
 #[cfg(feature = "rpc")]
 #[doc(inline)]
 pub use aqueduct_rpc::{clock, detect, discovery, msg};
-// Inlining this crate would inline all of rustls too, because rustdoc ignores `no_inline` in
-// another crate.
 #[cfg(feature = "secure")]
-#[doc(no_inline)]
+#[doc(inline)]
 pub use aqueduct_secure as secure;
+
+pub mod protocol {
+    //! The sans-I/O core, for custom drivers, congestion controllers and fuzzers. Most applications
+    //! do not need it.
+    //!
+    //! Each of these modules is also at the crate root, as in `aqueduct::drive`. A custom driver uses
+    //! [`drive`], as aqueduct's own do. `docs/UPGRADING.md` says which items later releases keep.
+    #[doc(inline)]
+    pub use aqueduct_proto::{congestion, connection, crypto, drive, endpoint, limits, time, wire};
+}
+
 #[cfg(feature = "sim")]
 pub mod sim {
     //! A deterministic network simulator that runs the real protocol in virtual time.

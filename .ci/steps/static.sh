@@ -24,6 +24,18 @@ step_other_packages() {
     done
 }
 
+# The README's command for the API reference.
+step_reference() {
+    local command page
+    command=$(grep -o 'cargo doc [^`]*' README.md)
+    rm -rf target/doc
+    RUSTDOCFLAGS='-D warnings' ${command% --open}
+    for page in struct.Stream secure/struct.Security raft/struct.RaftNode protocol/drive/index; do
+        [ -e "target/doc/aqueduct/$page.html" ] || fail "the reference lacks $page"
+    done
+}
+
+# rustdoc checks the links of an item only in the crate that defines it.
 step_documentation() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --all-features; }
 
 step_runner() { tests/shell/ci_runner.sh; }

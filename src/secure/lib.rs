@@ -3,8 +3,9 @@
 //! Each side passes a [`Security`] to `Config::with_security`. The stream types stay the same.
 //! `docs/SECURITY.md` has the threat model.
 //!
-//! Applications use this API as `aqueduct::secure`, with the feature `secure`. It re-exports the
-//! version of [`rustls`] that [`Security::client`] and [`Security::server`] take.
+//! Applications use this API as `aqueduct::secure`, with the feature `secure`.
+//! `aqueduct::secure::rustls` is the version of [rustls](https://docs.rs/rustls/0.23) that
+//! [`Security::client`] and [`Security::server`] take.
 //!
 //! ```
 //! # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*, aqueduct_secure as secure}; }
@@ -108,8 +109,9 @@ pub use key_list::{
     read_server_keys_of,
 };
 pub use private_key::{PrivateKey, default_provider};
-/// The version of rustls that [`Security::client`] and [`Security::server`] take.
-#[doc(no_inline)]
+// The reference of `aqueduct` would otherwise include all of rustls, because rustdoc ignores
+// `no_inline` in another crate.
+#[doc(hidden)]
 pub use rustls;
 pub use security::Security;
 pub use trust::TrustList;

@@ -28,6 +28,10 @@ type Program = Box<dyn FnMut(&Process)>;
 /// [`with_sim`](super::with_sim). [`Sim::kill`] drops a host's tasks without a FIN, [`Sim::restart`]
 /// also starts its [programs](World::start) again, and [`Sim::pause`] suspends them.
 ///
+/// The methods of [`Sim`] for hosts, links, bottlenecks, filters and the trace all suit a tokio
+/// program. Those that take an `App` or a `ConnectionKey`, such as [`Sim::listen`] and
+/// [`Sim::connect`], serve the callback API. [`Sim::step`] and [`Sim::run_to_end`] run no tasks.
+///
 /// Tasks run only within the methods of this type, which you call from a plain `#[test]`. A panic in
 /// any task fails that call and prints the seed, even if the program catches it. The world notices
 /// it by extending the panic hook, so do not replace that hook afterwards.
