@@ -381,7 +381,7 @@ impl Config {
     }
 
     /// Sets whether packets may travel over TCP. The default is [`TcpMode::Off`], because a
-    /// listener otherwise opens a TCP port too. Both sides must turn it on. The simulator uses UDP.
+    /// listener otherwise opens a TCP port too. Both sides must turn it on.
     #[must_use]
     pub fn with_tcp(mut self, mode: TcpMode) -> Self {
         self.tcp = mode;

@@ -49,7 +49,7 @@ pub struct Mismatch {
 pub struct Unsaved {
     /// What [`Audit::open`] reads.
     pub encoded: Bytes,
-    /// Whether they need a sync of their own, because no write is about to cause one.
+    /// Whether the caller must sync them to the disk. Otherwise the next write of the log does that.
     pub needs_sync: bool,
 }
 

@@ -95,7 +95,7 @@ impl Default for LogConfig {
 ///
 /// # Durability
 ///
-/// Everything is in one [redb](https://docs.rs/redb/4) file, which records its cluster and node, so
+/// Everything is in one [redb](https://docs.rs/redb/5) file, which records its cluster and node, so
 /// another node cannot open it. On Unix, it is created with mode 0600. `docs/spec/STORAGE.md` has
 /// the format.
 ///

@@ -65,8 +65,8 @@ pub struct ConnectionKey(usize);
 /// A simulated network.
 ///
 /// It has hosts, [`Link`]s between them, and an [`App`] on each end of a connection. Use the
-/// ready-made [`apps`], or implement [`App`] to test your own protocol; `docs/GUIDE.md` has an
-/// example. Time jumps from event to event, and a seed reproduces a run exactly on any machine.
+/// ready-made [`apps`], or implement [`App`] to test your own protocol. Time jumps from event to
+/// event, and a seed reproduces a run exactly on any machine.
 ///
 /// A client behaves like a stream of `Stream::connect`. It probes during an outage, fails over to
 /// new sockets, and falls back to TCP if its configuration allows that.

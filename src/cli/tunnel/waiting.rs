@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 const WINDOW_MIN: usize = 64;
 /// An answer is late after this time, which exceeds its two round trips even on a satellite link.
 /// Each answer also allows one more announcement for this long.
-const ANSWER_TIME: Duration = Duration::from_secs(2);
+const ANSWER_LATE_AFTER: Duration = Duration::from_secs(2);
 
 /// The connections by their IDs, which rise.
 pub(super) struct Waiting<T> {
@@ -63,11 +63,13 @@ impl<T> Waiting<T> {
 
     /// Returns the IDs to announce now, in the order of their arrival.
     pub(super) fn poll(&mut self, now: Instant) -> Vec<u64> {
-        let old = self.answers.partition_point(|it| now - *it >= ANSWER_TIME);
+        let old = self
+            .answers
+            .partition_point(|it| now - *it >= ANSWER_LATE_AFTER);
         self.answers.drain(..old);
         let mut ids = Vec::new();
         let oldest = self.announced.values().next();
-        self.is_overloaded |= oldest.is_some_and(|(at, _)| now - *at >= ANSWER_TIME);
+        self.is_overloaded |= oldest.is_some_and(|(at, _)| now - *at >= ANSWER_LATE_AFTER);
         while (!self.is_overloaded || self.announced.len() < WINDOW_MIN + self.answers.len())
             && let Some((id, connection)) = self.queued.pop_last()
         {

@@ -181,7 +181,7 @@ impl Shard {
             .iter()
             .zip(ShardGroup::views(&members.collect::<Vec<_>>()))
         {
-            // A shard keeps its first group.
+            // This fails only for a shard that is in a group already, where it stays.
             let _ = shard.group.set(group);
         }
     }

@@ -51,7 +51,7 @@ const IDLE_CLIENT_DEFAULT: Duration = Duration::from_secs(20);
 const IDLE_CLIENT_MIN: Duration = Duration::from_secs(3);
 /// How long a connect still waits for a SYNACK after another connect to the same address has
 /// failed. The server may have started in between.
-const SHARED_REFUSAL_DELAY: Duration = Duration::from_secs(1);
+const WAIT_AFTER_OTHER_CONNECT_FAILS: Duration = Duration::from_secs(1);
 /// How many links may fail for lack of descriptors before TCP counts as failed.
 const BUSY_TRIES: u8 = 8;
 
@@ -280,7 +280,7 @@ impl Failure {
 
     pub(super) fn on_shared_refusal(&mut self, absence: Absence, cx: &mut Context<'_>) {
         self.record().shared_refusal.get_or_insert(absence);
-        (cx.timers).set_if_stopped(Timer::Liveness, cx.is.now + SHARED_REFUSAL_DELAY);
+        (cx.timers).set_if_stopped(Timer::Liveness, cx.is.now + WAIT_AFTER_OTHER_CONNECT_FAILS);
     }
 
     pub(super) fn take_shared_refusal(&mut self) -> Option<Absence> {

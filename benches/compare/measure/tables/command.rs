@@ -75,7 +75,7 @@ fn postgres(results: &Results) -> Outcome<Vec<Part>> {
     let figures = [figure("tunnel")?, figure("bbr")?, figure("cubic")?];
     let cells = Higher.rank(&figures, Figure::to_string);
     let [tunnel, bbr, cubic] = figures.map(|it| it.short());
-    let label = "PostgreSQL's synchronous commits/s, tunnel, 200 ms, 1.5% loss";
+    let label = "Synchronous commits/s of PostgreSQL: tunnel, 200 ms, 1.5% loss";
     let headline = [
         tunnel,
         format!("{bbr} / {cubic}"),

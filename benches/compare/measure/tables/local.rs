@@ -161,7 +161,7 @@ fn plaintext(results: &Results) -> Outcome<Vec<Part>> {
         rows.push(row(label, [ours.short(), tcp.short(), ratio]));
     }
     let [ours, tcp] = TOKIO.map(|variant| ECHO.figure(results, variant));
-    let label = format!("{} (plaintext)", ECHO.0);
+    let label = "Echoes/s with tokio: veth, 64 connections, plaintext";
     Ok(vec![
         Part::table(&["Plaintext", "aqueduct", "TCP", "Ratio"], &rows),
         Part::Headline(row(label, [&ours?.short(), &tcp?.short(), "", ""])),
@@ -190,6 +190,9 @@ fn encrypted(results: &Results) -> Outcome<Vec<Part>> {
     ];
     let [ours, tls] = [SECURE, TLS].map(|variant| BULK.figure(results, variant));
     let quinn = BULK.quinn(results)?.short();
-    let headline = row(BULK.0, [&ours?.short(), &tls?.short(), &quinn, ""]);
+    let headline = row(
+        "MB/s of a transfer: veth",
+        [&ours?.short(), &tls?.short(), &quinn, ""],
+    );
     Ok(vec![Part::table(&head, &rows), Part::Headline(headline)])
 }

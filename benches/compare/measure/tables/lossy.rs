@@ -58,9 +58,10 @@ fn loss(results: &Results) -> Outcome<Vec<Part>> {
             name: "goodput",
             svg: plot::goodput(lines)?,
         },
-        headline("100 Mbit/s, 40 ms, 5% loss, Mbit/s", |stack| {
-            figure(stack, 5, "Mbit/s")
-        })?,
+        headline(
+            "Mbit/s of a transfer: 100 Mbit/s, 40 ms, 5% loss",
+            |stack| figure(stack, 5, "Mbit/s"),
+        )?,
     ])
 }
 
@@ -122,9 +123,10 @@ fn messages(results: &Results) -> Outcome<Vec<Part>> {
             svg: plot::latency(&groups)?,
         },
         Part::Caption(caption),
-        headline("200 B echo, 80 ms, 5% loss, p99 in ms", |stack| {
-            results.figure(SMALL, stack, "p99 echo, ms")
-        })?,
+        headline(
+            "Milliseconds for a 200 B echo, p99: 80 ms, 5% loss",
+            |stack| results.figure(SMALL, stack, "p99 echo, ms"),
+        )?,
     ])
 }
 

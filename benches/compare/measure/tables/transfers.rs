@@ -58,7 +58,8 @@ fn transfers(results: &Results) -> Outcome<Vec<Part>> {
         if label == HEADLINE {
             let [ours, bbr, quinn, cubic] = figures.each_ref().map(|it| cell(it, Figure::short));
             let cells = [ours, format!("{bbr} / {cubic}"), quinn, String::new()];
-            parts.push(Part::Headline(row(format!("{label}, s"), cells)));
+            let label = format!("Seconds for {}", label.replacen(',', ":", 1));
+            parts.push(Part::Headline(row(label, cells)));
         }
         plotted.push(Times {
             label,

@@ -271,7 +271,8 @@ impl Routes<'_> {
                 self.stop_admitting(&backlog);
             }
         } else {
-            // The listener is closing. The connection is on the flush list.
+            // The listener is closing, so reset the connection. It is on the flush list already, and
+            // that flush sends the RST.
             conn.lock().connection().abort(ResetCode::ABORTED);
         }
     }

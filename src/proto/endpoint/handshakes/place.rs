@@ -22,7 +22,8 @@ const KEYS_BYTES: usize = 2_200;
 const READ_BYTES: usize = 2_000;
 /// A fragment behind a gap.
 const BUFFERED_BYTES: usize = 500;
-/// A fragment of the server's flight, which is in the transcript too.
+/// The memory of a fragment that the server has sent. The server keeps one copy to retransmit, and
+/// TLS keeps another in its transcript.
 const SENT_BYTES: usize = 1_400;
 
 #[derive(Clone, Copy, Debug)]
