@@ -1,10 +1,10 @@
 # Runs the examples and benchmarks as a user would.
 
 step_readme_commands() {
-    cargo build --release --example file_transfer
-    timeout 120 cargo run --release --example file_transfer | verified
-    timeout 180 cargo run --release --example file_transfer -- --size 8MiB --loss 0.05 \
-        --delay 20ms --reorder 0.1 --duplicate 0.02 --corrupt 0.01 --seed 7 | verified
+    cargo build --release -p aqueduct --example file_transfer
+    timeout 120 cargo run --release -p aqueduct --example file_transfer | verified
+    timeout 180 cargo run --release -p aqueduct --example file_transfer -- --size 8MiB \
+        --loss 0.05 --delay 20ms --reorder 0.1 --duplicate 0.02 --corrupt 0.01 --seed 7 | verified
 }
 
 verified() { grep '^verified: sha256' | sed 's/^/= /'; }

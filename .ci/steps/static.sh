@@ -45,7 +45,7 @@ step_tidy() { cargo test -p aqueduct-tidy; }
 # Keeps the README's first command quick to build.
 step_dependencies() {
     local packages count
-    packages=$(RUSTC_BOOTSTRAP=1 cargo build --release --example file_transfer \
+    packages=$(RUSTC_BOOTSTRAP=1 cargo build --release -p aqueduct --example file_transfer \
         -Zunstable-options --unit-graph | grep -oE '"pkg_id":"[^"]*"' | sort -u)
     count=$(wc -l <<<"$packages")
     echo "= file_transfer builds $count packages"
