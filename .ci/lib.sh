@@ -8,8 +8,8 @@ tools=${XDG_CACHE_HOME:-$HOME/.cache}/aqueduct-ci
 export PATH=$PATH:$tools/bin
 export AQUEDUCT_REQUIRE_ALL=1 CARGO_TERM_COLOR=never CARGO_TARGET_DIR=$root/target
 if [ -n "${CI:-}" ]; then
-    # A one-time build gains nothing from these.
-    export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_RELEASE_DEBUG=false
+    # A one-time build gains nothing from it.
+    export CARGO_INCREMENTAL=0
 fi
 for file in .ci/steps/*.sh; do
     source "$file"

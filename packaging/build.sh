@@ -15,7 +15,7 @@ root=$work/root
 usr=$root/usr
 mkdir -p "$output" "$root/DEBIAN"
 
-PATH=$PATH:$usr/bin CARGO_PROFILE_RELEASE_DEBUG=false cargo install --locked --path src/cli \
+PATH=$PATH:$usr/bin cargo install --locked --path src/cli \
     --no-default-features --target $target --no-track --root "$usr" "${@:2}"
 aqueduct=$usr/bin/aqueduct
 strip "$aqueduct"
