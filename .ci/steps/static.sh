@@ -1,11 +1,11 @@
 # Checks that run no aqueduct code.
 
 # Packages outside the workspace.
-separate=(benches/compare benches/linkem fuzz)
+separate=(benches/compare benches/linkem examples/ecosystem fuzz)
 
 step_format() {
     cargo fmt --all -- --check
-    for package in "${separate[@]}" examples/ecosystem tests/checks/compat; do
+    for package in "${separate[@]}" tests/checks/compat; do
         cargo fmt --manifest-path "$package/Cargo.toml" -- --check
     done
 }
@@ -17,6 +17,8 @@ step_lints() {
 }
 
 step_other_packages() {
+    # As in the workspace, so that these packages share its checked dependencies.
+    export CARGO_PROFILE_DEV_{OPT_LEVEL=0,DEBUG=false,CODEGEN_UNITS=16} CARGO_INCREMENTAL=0
     for package in "${separate[@]}"; do
         # The fuzz targets use parts of the core that only this flag exports.
         RUSTFLAGS=$([ "$package" != fuzz ] || echo --cfg fuzzing) \
