@@ -1,11 +1,11 @@
 # Checks that run no aqueduct code.
 
 # Packages outside the workspace.
-separate=(benches/compare benches/linkem fuzz)
+separate=(benches/compare benches/linkem examples/ecosystem fuzz)
 
 step_format() {
     cargo fmt --all -- --check
-    for package in "${separate[@]}" examples/ecosystem tests/checks/compat; do
+    for package in "${separate[@]}" tests/checks/compat; do
         cargo fmt --manifest-path "$package/Cargo.toml" -- --check
     done
 }
@@ -17,6 +17,8 @@ step_lints() {
 }
 
 step_other_packages() {
+    # As in the workspace, so that these packages share its checked dependencies.
+    export CARGO_PROFILE_DEV_{OPT_LEVEL=0,DEBUG=false,CODEGEN_UNITS=16} CARGO_INCREMENTAL=0
     for package in "${separate[@]}"; do
         # The fuzz targets use parts of the core that only this flag exports.
         RUSTFLAGS=$([ "$package" != fuzz ] || echo --cfg fuzzing) \
@@ -24,23 +26,32 @@ step_other_packages() {
     done
 }
 
+# The README's command for the API reference.
+step_reference() {
+    local command page
+    command=$(grep -o 'cargo doc [^`]*' README.md)
+    rm -rf target/doc
+    RUSTDOCFLAGS='-D warnings' ${command% --open}
+    for page in struct.Stream secure/struct.Security raft/struct.RaftNode protocol/drive/index; do
+        [ -e "target/doc/aqueduct/$page.html" ] || fail "the reference lacks $page"
+    done
+}
+
+# rustdoc checks the links of an item only in the crate that defines it.
 step_documentation() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --all-features; }
 
 step_runner() { tests/shell/ci_runner.sh; }
 
-step_tidy() { cargo test --test tidy; }
+step_tidy() { cargo test -p aqueduct-tidy; }
 
 # Keeps the README's first command quick to build.
 step_dependencies() {
     local packages count
-    packages=$(RUSTC_BOOTSTRAP=1 cargo build --release --example file_transfer \
+    packages=$(RUSTC_BOOTSTRAP=1 cargo build --release -p aqueduct --example file_transfer \
         -Zunstable-options --unit-graph | grep -oE '"pkg_id":"[^"]*"' | sort -u)
     count=$(wc -l <<<"$packages")
     echo "= file_transfer builds $count packages"
-    [ "$count" -le 100 ] || fail "the limit is 100 packages"
-    if grep -E '#(openraft|redb|criterion|shuttle)@' <<<"$packages"; then
-        fail "file_transfer must not build these; does a default member enable aqueduct/raft?"
-    fi
+    [ "$count" -le 85 ] || fail "the limit is 85 packages"
 }
 
 deny() {

@@ -20,7 +20,7 @@
 //!
 //! ## Proposals
 //!
-//! Check each command with `Postcard::encode_checked` before you propose it. The log refuses an entry
+//! Check each command with `Postcard.encode` before you propose it. The log refuses an entry
 //! that it could not read back, and openraft stops after any error of its log.
 //!
 //! Give each proposal a timeout. A leader that is cut off or removed never learns what has become of
@@ -41,6 +41,11 @@
 //!
 //! aqueduct enables openraft's features `serde` and `tokio-rt`. It supports neither `single-threaded`
 //! nor a codec other than postcard.
+
+#![cfg_attr(
+    not(feature = "node"),
+    allow(dead_code, unused_imports, reason = "some parts serve only `RaftNode`")
+)]
 
 mod address;
 mod admission;
@@ -69,6 +74,7 @@ mod log;
 mod machine;
 mod monitor;
 mod net;
+#[cfg(feature = "node")]
 mod node;
 mod private;
 mod profile;
@@ -93,6 +99,7 @@ pub use local::Leader;
 pub use log::{CorruptionLocation, LogConfig, OpenError, RedbLog};
 pub use machine::{Previous, StateMachine, Upgrade};
 pub use net::{ClassHealth, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
+#[cfg(feature = "node")]
 pub use node::{NodeConfig, NodeError, NodeStatus, RaftNode, RequestError, RestoreError};
 pub use profile::RaftProfile;
 pub use reads::{ReadBatcher, ReadError};
