@@ -24,6 +24,10 @@ pub(super) async fn run(node: Arc<Leading>) {
         Err(error) = store(&node) => error,
         Err(error) = compare(&node) => error,
     };
+    // A state machine that has failed stops Raft itself, and only that error has the cause.
+    if node.store.mismatch().is_none() && node.store.state().await.is_err() {
+        return;
+    }
     tracing::error!("this node stops: {failed}");
     let _ = node.local.raft.shutdown().await;
 }
