@@ -53,7 +53,7 @@ use super::latency::Latency;
 use super::log::{LogHandle, RedbLog};
 use super::monitor::Monitor;
 use super::server::Follower;
-use super::wire::{AHEAD_FEATURE, Header, SCHEMA_FEATURE, V2_FEATURE, wire_version};
+use super::wire::{Header, SCHEMA_FEATURE, V2_FEATURE, wire_version};
 use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_proto::crypto::PeerKey;
@@ -566,10 +566,7 @@ impl<C: NetTypes> Shared<C> {
     fn hello(&self) -> Hello {
         let schema = self.settings.program.as_ref().map_or(0, |_| SCHEMA_FEATURE);
         Hello {
-            features: AHEAD_FEATURE
-                | V2_FEATURE
-                | schema
-                | self.gate().map_or(0, |_| IDENTIFY_FEATURE),
+            features: V2_FEATURE | schema | self.gate().map_or(0, |_| IDENTIFY_FEATURE),
             cluster: self.me.cluster,
             node: self.me.node.clone(),
             incarnation: self.settings.seed,

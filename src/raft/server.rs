@@ -32,8 +32,8 @@ use super::settings::Settings;
 use super::wire::has_inconsistent_entries;
 use super::wire::{
     APPEND, APPEND_AHEAD, AppendResponse, Ballot, CAMPAIGN, Fault, FaultKind, Header, IDENTIFY,
-    PRE_VOTE, RELEASED_VOTE, REMOVAL, RESERVE, SCHEMA, SNAPSHOT, TIME_SYNC, VOTE, encode_response,
-    wire_version,
+    PRE_VOTE, RELEASED_VOTE, REMOVAL, RESERVE, SCHEMA, SNAPSHOT, TIME_SYNC, VOTE, check_release,
+    encode_response, wire_version,
 };
 use crate::types::{NetTypes, RaftOf};
 
@@ -123,7 +123,7 @@ impl<C: NetTypes> RaftService<C> {
     }
 
     /// Removes the header from a request, and returns the group that it names.
-    fn group(&self, body: &mut Bytes) -> Result<Arc<Group<C>>, Fault> {
+    fn group(&self, peer: &Hello, body: &mut Bytes) -> Result<Arc<Group<C>>, Fault> {
         let short = || {
             Fault::new(
                 FaultKind::Malformed,
@@ -131,6 +131,7 @@ impl<C: NetTypes> RaftService<C> {
             )
         };
         let header = Header::split(body).ok_or_else(short)?;
+        check_release(peer).map_err(|why| Fault::new(FaultKind::WireVersion, why))?;
         let wire = wire_version::<C::LeaderId>();
         if header.wire != wire {
             let text = format!("message version {:#x}, expected {wire:#x}", header.wire);
@@ -152,7 +153,7 @@ impl<C: NetTypes> RaftService<C> {
         peer: &Hello,
         mut body: Bytes,
     ) -> Result<(Arc<Group<C>>, T), Fault> {
-        let group = self.group(&mut body)?;
+        let group = self.group(peer, &mut body)?;
         group.check_admitted(peer)?;
         let request =
             decode_accepted(&body).map_err(|error| Fault::new(FaultKind::Malformed, error))?;
@@ -217,7 +218,7 @@ impl<C: NetTypes> RaftService<C> {
             group.wait_for_predecessor(&request.prev_log_id).await;
         }
         let result = group.raft.append_entries(request).await.map_err(fatal)?;
-        let response = AppendResponse::of(result, peer.features);
+        let response = AppendResponse::of(result);
         if has_entries && response == AppendResponse::Success {
             group.follower.on_progress();
             self.latency.forget_peers();
@@ -277,7 +278,7 @@ impl<C: NetTypes> RaftService<C> {
         peer: &Hello,
         mut body: Bytes,
     ) -> Result<Option<IdentityRecord>, Fault> {
-        match self.group(&mut body)?.identifier() {
+        match self.group(peer, &mut body)?.identifier() {
             Some(identifier) => identifier.handle_request(peer, &body).await.map(Some),
             None => Ok(None),
         }
@@ -307,8 +308,8 @@ impl<C: NetTypes> RaftService<C> {
 
     /// Returns how many milliseconds a sync takes, if this node could help to elect a leader. The
     /// sender need not be admitted, because that would need its disk.
-    async fn time_sync(&self, mut body: Bytes) -> Result<u32, Fault> {
-        let group = self.group(&mut body)?;
+    async fn time_sync(&self, peer: &Hello, mut body: Bytes) -> Result<u32, Fault> {
+        let group = self.group(peer, &mut body)?;
         group.check_may_vote()?;
         if !group.raft.is_initialized().await.map_err(fatal)? {
             return Err(Fault::new(FaultKind::Fatal, "this node does not take part"));
@@ -371,7 +372,7 @@ impl<C: NetTypes> Service for RaftService<C> {
             RESERVE => encode_response(&self.reserve(peer, self.read_body(body).await?)),
             REMOVAL => encode_response(&self.removal(peer, self.read_body(body).await?).await),
             CAMPAIGN => encode_response(&self.campaign(peer, self.read_body(body).await?).await),
-            TIME_SYNC => encode_response(&self.time_sync(self.read_body(body).await?).await),
+            TIME_SYNC => encode_response(&self.time_sync(peer, self.read_body(body).await?).await),
             SNAPSHOT => encode_response(&self.receive(peer, body).await),
             SCHEMA => self.settings.program.as_ref().ok_or_else(unknown)?.schema(),
             _ => return Err(unknown()),

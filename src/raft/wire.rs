@@ -7,15 +7,14 @@
 //!            | 0 u32 | crc32c u32 | bytes u64
 //! ```
 
-use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
+use aqueduct_rpc::msg::{Codec, CodecError, Hello, Postcard};
 use bytes::{Buf, BufMut, Bytes};
-use openraft::Vote;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
 use openraft::type_config::alias::LogIdOf;
 use openraft::vote::RaftLeaderId;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use crate::leader_mode::{LeaderId, is_single};
 use crate::types::StandardTypes;
@@ -36,8 +35,6 @@ pub(crate) const CAMPAIGN: u16 = 0x0109;
 pub(crate) const RESERVE: u16 = 0x010a;
 /// The method for an `AppendEntries` whose predecessor may still be in flight.
 pub(crate) const APPEND_AHEAD: u16 = 0x010b;
-/// The bit of HELLO's `features` with which a node announces [`APPEND_AHEAD`].
-pub(crate) const AHEAD_FEATURE: u32 = 2;
 /// The method that returns the shapes of the application's types.
 pub(crate) const SCHEMA: u16 = 0x010c;
 /// The bit of HELLO's `features` with which a node announces [`SCHEMA`].
@@ -48,7 +45,7 @@ pub(crate) const REMOVAL: u16 = 0x010d;
 /// The method for a `RequestVote` with the vote of the leader that has released its followers.
 pub(crate) const RELEASED_VOTE: u16 = 0x010e;
 /// The bit of HELLO's `features` with which a node announces [`RELEASED_VOTE`] and
-/// [`AppendResponse::ConflictAmong`].
+/// [`AppendResponse::ConflictAmong`]. Every peer must have it.
 pub(crate) const V2_FEATURE: u32 = 8;
 /// The method with which a leader whose disk has stalled asks how long a sync takes.
 pub(crate) const TIME_SYNC: u16 = 0x010f;
@@ -76,6 +73,15 @@ pub(crate) const fn wire_version<L: RaftLeaderId>() -> u16 {
         } else {
             0
         }
+}
+
+/// Fails for a node of a release that is too old. The text does not say which of the two that is, so
+/// that both can log it.
+pub(crate) fn check_release(peer: &Hello) -> Result<(), String> {
+    match peer.features & V2_FEATURE {
+        0 => Err("a node runs a release before 0.3.0; upgrade the cluster to 0.3.0 first".into()),
+        _ => Ok(()),
+    }
 }
 
 /// Returns whether two message versions differ at most in their leader IDs, which only the messages
@@ -269,14 +275,13 @@ pub enum AppendResponse<C: StandardTypes> {
 pub enum Never {}
 
 impl<C: StandardTypes> AppendResponse<C> {
-    /// `features` are those of the leader's HELLO.
-    pub(crate) fn of(result: AppendResult<C>, features: u32) -> Self {
+    pub(crate) fn of(result: AppendResult<C>) -> Self {
         match result {
             Ok(_) => Self::Success,
             Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
-            Err(AppendError::Conflict { hint, .. }) => hint
-                .filter(|_| features & V2_FEATURE != 0)
-                .map_or(Self::Conflict, |it| Self::ConflictAmong(it.log_ids)),
+            Err(AppendError::Conflict { hint, .. }) => {
+                hint.map_or(Self::Conflict, |it| Self::ConflictAmong(it.log_ids))
+            }
         }
     }
 }
@@ -300,47 +305,6 @@ impl<C: StandardTypes> Ballot<C> {
     }
 }
 
-/// A `VoteResponse` as it is received. With one leader per term, a peer that has never voted may name
-/// no node.
-pub(crate) struct Voted<C: StandardTypes> {
-    vote: (u64, Option<C::NodeId>, bool),
-    is_granted: bool,
-    last_log_id: Option<LogIdOf<C>>,
-}
-
-impl<C: StandardTypes> Voted<C> {
-    /// `anyone` stands in for a missing node.
-    pub(crate) fn into_response(self, anyone: &C::NodeId) -> VoteResponse<C> {
-        let (term, node, committed) = self.vote;
-        let vote = match node {
-            Some(node) => Vote {
-                committed,
-                ..Vote::new(term, node)
-            },
-            None => Vote::new(0, anyone.clone()),
-        };
-        VoteResponse::new(vote, self.last_log_id, self.is_granted)
-    }
-}
-
-impl<'de, C: StandardTypes> Deserialize<'de> for Voted<C> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let (vote, is_granted, last_log_id) = if is_single::<C::LeaderId>() {
-            Deserialize::deserialize(from)?
-        } else {
-            let it = VoteResponse::<C>::deserialize(from)?;
-            let (leader, committed) = (it.vote.leader_id, it.vote.committed);
-            let vote = (leader.term(), Some(leader.node_id().clone()), committed);
-            (vote, it.vote_granted, it.last_log_id)
-        };
-        Ok(Voted {
-            vote,
-            is_granted,
-            last_log_id,
-        })
-    }
-}
-
 /// Returns whether the entries cannot follow `prev_log_id` in their leader's log. A node that accepted
 /// such a request would diverge permanently.
 pub(crate) fn has_inconsistent_entries<C: StandardTypes>(rpc: &AppendEntriesRequest<C>) -> bool {
@@ -361,6 +325,8 @@ pub(crate) fn has_inconsistent_entries<C: StandardTypes>(rpc: &AppendEntriesRequ
 
 #[cfg(test)]
 mod tests {
+    use openraft::Vote;
+    use openraft::raft::VoteResponse;
     use openraft::vote::leader_id_std;
 
     use super::*;
@@ -394,32 +360,15 @@ mod tests {
     }
 
     #[test]
-    fn a_response_may_have_a_vote_for_no_node() {
-        let response = |bytes| {
-            Postcard
-                .decode::<Voted<Single>>(bytes)
-                .unwrap()
-                .into_response(&7)
-        };
-        assert_eq!(
-            response(&[0, 0, 0, 1, 0]),
-            VoteResponse::new(Vote::new(0, 7), None, true)
-        );
-        assert_eq!(
-            response(&[5, 1, 3, 1, 0, 0]),
-            VoteResponse::new(Vote::new_committed(5, 3), None, false)
-        );
-    }
-
-    #[test]
-    fn only_a_leader_that_announces_it_gets_a_hint() {
+    fn a_conflict_carries_its_hint() {
         let log_id = openraft::testing::log_id::<Single>(2, 1, 9);
-        let hint = Some(openraft::raft::ConflictHint::new(vec![log_id]));
-        let conflict = Err(AppendError::<Single>::Conflict { log_id, hint });
-        let encoded =
-            |features| encode_response(&Ok(AppendResponse::of(conflict.clone(), features)));
-        assert_eq!(encoded(!V2_FEATURE), [0, 2][..]);
-        assert_eq!(encoded(V2_FEATURE), [0, 4, 1, 2, 9][..]);
+        let encoded = |hint| {
+            let conflict = Err(AppendError::<Single>::Conflict { log_id, hint });
+            encode_response(&Ok(AppendResponse::of(conflict)))
+        };
+        assert_eq!(encoded(None), [0, 2][..]);
+        let hint = openraft::raft::ConflictHint::new(vec![log_id]);
+        assert_eq!(encoded(Some(hint)), [0, 4, 1, 2, 9][..]);
     }
 
     #[test]

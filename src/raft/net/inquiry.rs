@@ -5,6 +5,7 @@ use std::time::Duration;
 use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::Bytes;
 use openraft::Vote;
+use openraft::raft::VoteResponse;
 use openraft::type_config::alias::LogIdOf;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -12,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::failure::Failure;
 use super::{BACKOFF_MIN, RaftNet};
 use crate::types::NetTypes;
-use crate::wire::{Ballot, FaultKind, PRE_VOTE, REMOVAL, Voted};
+use crate::wire::{Ballot, FaultKind, PRE_VOTE, REMOVAL};
 
 /// How a member has reacted to a request. Its encoding is part of the store's protocol.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -38,7 +39,7 @@ impl<C: NetTypes> RaftNet<C> {
             loop {
                 let peer = shared.peer(id, address);
                 let silence = shared.settings.election_max;
-                let response: Result<Voted<C>, _> = peer
+                let response: Result<VoteResponse<C>, _> = peer
                     .call_with_retry(PRE_VOTE, request.clone(), silence)
                     .await;
                 let health = peer.health();

@@ -7,13 +7,10 @@ use aqueduct_rpc::msg::tokio::RpcClient;
 use bytes::Bytes;
 
 use crate::schema::Schema;
-use crate::wire::{SCHEMA, SCHEMA_FEATURE};
+use crate::wire::SCHEMA;
 
 /// Returns the peer's schema.
 pub(super) async fn ask(client: &RpcClient, timeout: Duration) -> Result<Schema, String> {
-    if client.peer().features & SCHEMA_FEATURE == 0 {
-        return Err("it runs a release before 0.2.0; upgrade the cluster to 0.2.0 first".into());
-    }
     let options = CallOptions {
         timeout: Some(timeout),
         ..CallOptions::default()

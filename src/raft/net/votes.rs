@@ -12,7 +12,7 @@ use super::peer::{Class, Peer};
 use super::{RaftNet, Shared};
 use crate::elections::PreVoteTransport;
 use crate::types::{NetTypes, NodeAddr};
-use crate::wire::{Ballot, PRE_VOTE, RELEASED_VOTE, V2_FEATURE, VOTE, Voted};
+use crate::wire::{Ballot, PRE_VOTE, RELEASED_VOTE, VOTE};
 
 /// The result of a call whose failure has been recorded.
 pub(super) type Retried<T> = Result<T, (Failure, FailureHandling)>;
@@ -55,10 +55,9 @@ impl<C: NetTypes> Shared<C> {
     ) -> Retried<VoteResponse<C>> {
         let opened = peer.connection(Class::Control);
         let opened = opened.client(self.settings.connect_timeout).await;
-        let (client, _) = opened.map_err(|it| peer.classify(Class::Control, (it, None)))?;
+        opened.map_err(|it| peer.classify(Class::Control, (it, None)))?;
         let (ballot, begun) = (Ballot::of(&request), peer.clock.now());
-        let is_v2 = client.peer().features & V2_FEATURE != 0;
-        let response = match request.leadership_transfer_from.filter(|_| is_v2) {
+        let response = match request.leadership_transfer_from {
             Some(leader) => {
                 self.canvass(peer, RELEASED_VOTE, &(ballot, leader), silence)
                     .await?
@@ -94,8 +93,7 @@ impl<C: NetTypes> Shared<C> {
         }
         let body = self.header().request(request);
         let body = body.map_err(|error| unsent(error.to_string()))?;
-        let voted: Voted<C> = peer.call_with_retry(method, body, silence).await?;
-        Ok(voted.into_response(&self.id))
+        peer.call_with_retry(method, body, silence).await
     }
 }
 

@@ -135,11 +135,12 @@ fn node_that_refuses_reserve_does_not_agree_to_a_new_cluster() {
             Node::start_with(1, None, FaultyDisk::default(), &Cuts::default(), true).await;
         let listener = Listener::bind("127.0.0.1:0").await.unwrap();
         let members = [(1, founder.addr), (2, listener.local_addr().unwrap())];
-        let hello = Hello {
+        let mut hello = Hello {
             node: identity(2).node,
-            features: 0,
             ..founder.net.hello()
         };
+        // It has no records to identify itself with.
+        hello.features &= !1;
         let asked = Arc::new(AtomicU32::new(0));
         let count = asked.clone();
         let answer = move |cx: CallCx, _: bytes::Bytes| {
