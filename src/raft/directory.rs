@@ -1,12 +1,14 @@
 //! Opens the log in a node's directory.
 
+pub(crate) mod restore;
+
 use std::io;
 use std::path::Path;
 
-use crate::durable::create_directory;
-use crate::identity::PeerIdentity;
+use crate::admission::identity::PeerIdentity;
+use crate::directory::restore::{LOG, UNFINISHED};
+use crate::files::durable::create_directory;
 use crate::log::{OpenError, RedbLog};
-use crate::restore::{LOG, UNFINISHED};
 use crate::types::StandardTypes;
 
 /// Why a directory has no usable log.

@@ -47,28 +47,11 @@
     allow(dead_code, unused_imports, reason = "some parts serve only `RaftNode`")
 )]
 
-mod address;
 mod admission;
-mod applied;
-mod audit;
-mod backup;
-mod dialer;
 mod directory;
-mod durable;
-mod elections;
-mod gate;
-mod guard;
-mod history;
-mod identify;
-mod identity;
+mod files;
 #[doc(hidden)]
 pub mod internal;
-mod keys;
-mod large_requests;
-mod latency;
-mod leader_mode;
-mod lease;
-mod ledger;
 mod local;
 mod log;
 mod machine;
@@ -76,34 +59,23 @@ mod monitor;
 mod net;
 #[cfg(feature = "node")]
 mod node;
-mod private;
-mod profile;
-mod reads;
-mod refusal;
-mod replicated;
-mod restore;
-mod schema;
-mod scratch;
-mod server;
-mod sessions;
-mod settings;
-mod snapshots;
+mod timing;
 mod types;
 mod wire;
 
-pub use elections::{PreVoteTransport, elections, would_vote};
-pub use guard::QuorumGuard;
-pub use identity::PeerIdentity;
-pub use lease::handle_vote;
+pub use admission::identity::PeerIdentity;
+pub use admission::refusal::{Refusal, RefusalCause};
+pub use directory::restore::Restored;
 pub use local::Leader;
 pub use log::{CorruptionLocation, LogConfig, OpenError, RedbLog};
 pub use machine::{Previous, StateMachine, Upgrade};
+pub use net::reads::{ReadBatcher, ReadError};
+pub use net::server::{RaftServer, RaftService};
 pub use net::{ClassHealth, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
 #[cfg(feature = "node")]
 pub use node::{NodeConfig, NodeError, NodeStatus, RaftNode, RequestError, RestoreError};
-pub use profile::RaftProfile;
-pub use reads::{ReadBatcher, ReadError};
-pub use refusal::{Refusal, RefusalCause};
-pub use restore::Restored;
-pub use server::{RaftServer, RaftService};
+pub use timing::elections::{PreVoteTransport, elections, would_vote};
+pub use timing::guard::QuorumGuard;
+pub use timing::lease::handle_vote;
+pub use timing::profile::RaftProfile;
 pub use types::{NetTypes, NodeAddr, RaftOf, ReceiveSnapshot, StandardTypes};

@@ -7,6 +7,7 @@ mod problems;
 mod proposal;
 mod purge;
 mod removal;
+pub(crate) mod replicated;
 mod start;
 mod stop;
 mod term;
@@ -29,13 +30,13 @@ pub use self::start::{LocalConfig, StartError};
 pub use self::stop::{CLOSE_TIMEOUT, Closing, Failure};
 pub use self::term::Term;
 pub use self::unserved::{Leader, Unserved};
-use crate::durable::DiskFailure;
-use crate::leader_mode::{LeaderId, LogId, Membership};
+use crate::files::durable::DiskFailure;
+use crate::local::replicated::{Adapter, Replicated};
 use crate::log::RedbLog;
 use crate::monitor::Monitor;
 use crate::net::RaftNet;
-use crate::reads::ReadBatcher;
-use crate::replicated::{Adapter, Replicated};
+use crate::net::reads::ReadBatcher;
+use crate::types::leader_mode::{LeaderId, LogId, Membership};
 use crate::types::{NetTypes, RaftOf};
 
 /// A follower counts as unreachable if nothing has arrived from it for this long.

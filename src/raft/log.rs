@@ -15,6 +15,7 @@
 mod disk;
 mod error;
 mod file;
+mod founding;
 mod handle;
 mod open;
 mod progress;
@@ -47,14 +48,13 @@ use tokio::sync::{oneshot, watch};
 use self::disk::Write;
 pub use self::error::{CorruptionLocation, OpenError};
 use self::file::{Db, LogFile};
-pub(crate) use self::handle::LogHandle;
 use self::open::Contents;
 use self::progress::Progress;
 use self::seal::unseal;
 use self::writer::{CommitTimes, Completion, Job, WriteObserver, Writer};
-use super::PeerIdentity;
-use crate::durable::{DiskFailure, OpenDatabase};
-use crate::ledger::Ledger;
+use crate::PeerIdentity;
+use crate::admission::ledger::Ledger;
+use crate::files::durable::{DiskFailure, OpenDatabase};
 use crate::types::StandardTypes;
 
 /// Settings for a [`RedbLog`].

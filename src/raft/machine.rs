@@ -1,6 +1,9 @@
 //! [`StateMachine`], the application's replicated type.
 
+pub(crate) mod audit;
 mod encoded;
+pub(crate) mod schema;
+pub(crate) mod sessions;
 mod upgrade;
 
 use serde::Serialize;

@@ -6,17 +6,22 @@
 mod client;
 mod confirm;
 mod connection;
+pub(crate) mod dialer;
 mod failure;
 mod health;
 mod initialize;
 mod inquiry;
+pub(crate) mod large_requests;
 mod leadership_transfer;
 mod link;
 mod outage;
 mod peer;
 mod protection;
 mod quorum;
+pub(crate) mod reads;
 mod schema;
+pub(crate) mod server;
+pub(crate) mod settings;
 mod shared_settings;
 mod snapshot;
 mod stalled_disk;
@@ -44,17 +49,18 @@ pub use self::link::{Errand, Link};
 use self::peer::Peer;
 use self::quorum::Quorum;
 use self::shared_settings::service;
-use super::dialer::Dialer;
-use super::durable::DiskFailure;
-use super::gate::{Gate, IDENTIFY_FEATURE};
-use super::identify::Identifier;
-use super::keys::NodeKeys;
-use super::latency::Latency;
-use super::log::{LogHandle, RedbLog};
-use super::monitor::Monitor;
-use super::server::Follower;
-use super::wire::{Header, SCHEMA_FEATURE, V2_FEATURE, wire_version};
-use super::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
+use crate::admission::gate::{Gate, IDENTIFY_FEATURE};
+use crate::admission::identify::Identifier;
+use crate::admission::keys::NodeKeys;
+use crate::admission::log_handle::LogHandle;
+use crate::files::durable::DiskFailure;
+use crate::log::RedbLog;
+use crate::monitor::Monitor;
+use crate::net::dialer::Dialer;
+use crate::net::server::Follower;
+use crate::timing::latency::Latency;
+use crate::wire::{Header, SCHEMA_FEATURE, V2_FEATURE, wire_version};
+use crate::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_proto::crypto::PeerKey;
 use aqueduct_rpc::internal::TaskClock;
@@ -63,7 +69,7 @@ use aqueduct_rpc::msg::{
     ClientConfig, Codec, CodecError, Hello, NAME_BYTES_MAX, Postcard, ServerConfig,
 };
 
-use super::settings::{Program, Settings};
+use crate::net::settings::{Program, Settings};
 use crate::types::{NetTypes, NodeAddr, RaftOf};
 
 /// The initial backoff between connection attempts.

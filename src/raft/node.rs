@@ -37,10 +37,10 @@ pub use self::running::NodeStatus;
 use self::running::{Forms, Running, Written};
 use self::runtime::NodeRuntime;
 use self::state::State;
+use crate::directory::restore::Restored;
 use crate::local::{Leader, Members};
 use crate::log::{LogConfig, RedbLog};
 use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions};
-use crate::restore::Restored;
 
 /// A member of a Raft cluster, with its copy of the state `S` in memory.
 ///

@@ -1,5 +1,9 @@
 //! What the log and the network require of openraft's type configuration.
 
+pub(crate) mod address;
+pub(crate) mod applied;
+pub(crate) mod leader_mode;
+
 use std::borrow::Cow;
 use std::io;
 

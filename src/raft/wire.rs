@@ -16,8 +16,8 @@ use openraft::vote::RaftLeaderId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::leader_mode::{LeaderId, is_single};
 use crate::types::StandardTypes;
+use crate::types::leader_mode::{LeaderId, is_single};
 
 /// The method for `AppendEntries`, including heartbeats and leadership checks.
 pub const APPEND: u16 = 0x0101;

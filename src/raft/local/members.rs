@@ -11,8 +11,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::term::Term;
 use super::unserved::Unserved;
 use super::{BasicTypes, LocalNode};
-use crate::address::{ADDR_BYTES_MAX, check_addresses};
 use crate::net::Contact;
+use crate::types::address::{ADDR_BYTES_MAX, check_addresses};
 
 /// The maximum number of members, including learners.
 pub(crate) const MEMBERS_MAX: usize = 256;

@@ -1,7 +1,7 @@
 //! [`Problem`]: what keeps a node from replicating.
 
 use super::{BasicTypes, LocalNode};
-use crate::latency::HUNG_AFTER;
+use crate::timing::latency::HUNG_AFTER;
 
 /// Why a member, which may be this node, gets no entries.
 #[derive(Clone, Debug)]

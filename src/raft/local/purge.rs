@@ -11,8 +11,8 @@ use std::time::Duration;
 use openraft::{LogIdOptionExt, SnapshotPolicy};
 
 use super::{BasicTypes, LocalNode};
-use crate::leader_mode::LogId;
-use crate::replicated::Replicated;
+use crate::local::replicated::Replicated;
+use crate::types::leader_mode::LogId;
 
 /// The most entries that are kept for a slow follower, as a multiple of the number of entries
 /// between two snapshots.

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::{BasicTypes, LocalNode};
-use crate::leader_mode::LogId;
+use crate::types::leader_mode::LogId;
 
 /// How often a node without a leader asks the other members.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);

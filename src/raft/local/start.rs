@@ -12,15 +12,15 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use super::{BasicTypes, LocalNode, SnapshotInterval, partition};
-use crate::elections::elections;
+use crate::admission::refusal::Refusal;
+use crate::files::snapshots::DescriptorWait;
+use crate::local::replicated::{Adapter, Replicated};
 use crate::log::RedbLog;
 use crate::monitor::Monitor;
 use crate::net::RaftNet;
-use crate::profile::RaftProfile;
-use crate::refusal::Refusal;
-use crate::replicated::{Adapter, Replicated};
-use crate::server::RaftServer;
-use crate::snapshots::DescriptorWait;
+use crate::net::server::RaftServer;
+use crate::timing::elections::elections;
+use crate::timing::profile::RaftProfile;
 
 /// The settings that every kind of node has.
 #[derive(Clone, Copy, Debug)]

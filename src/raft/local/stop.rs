@@ -9,8 +9,8 @@ use openraft::errors::Fatal;
 use tokio::sync::watch;
 
 use super::{BasicTypes, LocalNode, Unserved};
-use crate::durable::DiskFailure;
-use crate::refusal::Refusal;
+use crate::admission::refusal::Refusal;
+use crate::files::durable::DiskFailure;
 
 /// How long a shutdown waits for the disk, and for a snapshot that is being written.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);

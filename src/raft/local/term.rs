@@ -7,8 +7,8 @@ use openraft::ServerState;
 
 use super::BasicTypes;
 use super::unserved::{Leader, Unserved};
-use crate::leader_mode::LeaderId;
 use crate::monitor::Monitor;
+use crate::types::leader_mode::LeaderId;
 
 /// The term in which a proposal is made. It does not keep Raft running.
 #[derive(Debug)]

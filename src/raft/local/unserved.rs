@@ -7,7 +7,7 @@ use openraft::errors::{
 use openraft::metrics::RaftServerMetrics;
 
 use super::BasicTypes;
-use crate::reads::ReadError;
+use crate::net::reads::ReadError;
 
 /// The node that leads a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -10,7 +10,7 @@ use super::open::record;
 use super::receipt::{Receipt, Serial};
 use super::seal::seal;
 use super::sweep::Sweep;
-use crate::durable::{OpenDatabase, before_sync};
+use crate::files::durable::{OpenDatabase, before_sync};
 
 /// This much unused space is tolerated without a compaction.
 const SLACK_BYTES: u64 = 16 << 20;

@@ -20,12 +20,12 @@ use super::sizes::Sizes;
 use super::sweep::Sweep;
 use super::tail::Tail;
 use crate::PeerIdentity;
-use crate::durable::{begin_database, is_damage};
-use crate::history::LogPosition;
-use crate::leader_mode::{self, SeveralId, SingleId};
-use crate::ledger::Ledger;
-use crate::refusal::Refusal;
+use crate::admission::history::LogPosition;
+use crate::admission::ledger::Ledger;
+use crate::admission::refusal::Refusal;
+use crate::files::durable::{begin_database, is_damage};
 use crate::types::StandardTypes;
+use crate::types::leader_mode::{self, SeveralId, SingleId};
 
 const FORMAT_VERSION: u16 = 1;
 /// The bytes of entries that are read at a time during verification.

@@ -13,7 +13,7 @@ use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use super::seal::{seal, unseal};
-use crate::private::private_file;
+use crate::files::private::private_file;
 
 const VERSION: u8 = 1;
 

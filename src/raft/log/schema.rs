@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::RedbLog;
 use super::disk::{CHECKSUMS, SCHEMA, Write};
 use super::seal::seal;
-use crate::audit::Unsaved;
+use crate::machine::audit::Unsaved;
 use crate::types::StandardTypes;
 
 impl<C: StandardTypes> RedbLog<C> {

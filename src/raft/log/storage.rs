@@ -14,7 +14,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use super::disk::{self, Write};
 use super::seal::{seal, seal_checked};
 use super::{RedbLog, State, lock, next, writer};
-use crate::history::encode_id;
+use crate::admission::history::encode_id;
 use crate::types::StandardTypes;
 
 /// The byte limit of one read for a lagging follower. The first entry is returned at any size.

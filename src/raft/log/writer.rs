@@ -11,7 +11,7 @@ use aqueduct_net::system_clock;
 
 use super::disk::Write;
 use super::file::LogFile;
-use crate::latency::{Latency, Source};
+use crate::timing::latency::{Latency, Source};
 
 /// The entry limit of one transaction. A larger batch would delay its first entries.
 pub(super) const BATCH_ENTRIES_MAX: usize = 4_096;

@@ -8,8 +8,8 @@ use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 use bytes::Bytes;
 
 use super::StateMachine;
-use crate::audit::Digest;
-use crate::schema::Schema;
+use crate::machine::audit::Digest;
+use crate::machine::schema::Schema;
 
 /// An encoded response, or the reason why it has no readable encoding.
 pub(crate) type Response = Result<Bytes, String>;

@@ -18,9 +18,9 @@ use openraft::vote::RaftLeaderId;
 use tokio::time::timeout;
 
 use super::RaftNet;
-use crate::elections::is_quorum;
 use crate::monitor::Monitor;
-use crate::reads::{Confirmed, ReadBatcher, ReadError};
+use crate::net::reads::{Confirmed, ReadBatcher, ReadError};
+use crate::timing::elections::is_quorum;
 use crate::types::{NetTypes, NodeAddr, RaftOf};
 use crate::wire::{APPEND, AppendResponse};
 

@@ -22,10 +22,10 @@ use super::failure::{Failure, FailureHandling, FailureTracker};
 use super::outage::Outage;
 use super::shared_settings::difference;
 use super::{BACKOFF_MIN, lock, schema};
-use crate::dialer::{Dialer, Port};
-use crate::identify::{ConnectError, Identifier};
-use crate::keys::NodeKeys;
-use crate::settings::Program;
+use crate::admission::identify::{ConnectError, Identifier};
+use crate::admission::keys::NodeKeys;
+use crate::net::dialer::{Dialer, Port};
+use crate::net::settings::Program;
 use crate::wire::check_release;
 
 /// The limit on concurrent handshakes with an unresponsive peer.

@@ -11,10 +11,10 @@ use openraft::raft::VoteRequest;
 use tokio::task::JoinSet;
 
 use super::{BACKOFF_MIN, RaftNet, lock};
-use crate::admission::IdentityRecord;
-use crate::elections::PreVoteTransport;
-use crate::history::{EncodedId, encode_id};
-use crate::refusal::RefusalCause;
+use crate::admission::decision::IdentityRecord;
+use crate::admission::history::{EncodedId, encode_id};
+use crate::admission::refusal::RefusalCause;
+use crate::timing::elections::PreVoteTransport;
 use crate::types::{NetTypes, NodeAddr, RaftOf};
 use crate::wire::RESERVE;
 

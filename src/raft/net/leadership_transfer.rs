@@ -15,8 +15,8 @@ use super::failure::Failure;
 use super::peer::{Class, Peer};
 use super::votes::Retried;
 use super::{RaftNet, Shared};
-use crate::lease::replaced_lease;
 use crate::monitor::Monitor;
+use crate::timing::lease::replaced_lease;
 use crate::types::{NetTypes, NodeAddr, RaftOf};
 use crate::wire::CAMPAIGN;
 

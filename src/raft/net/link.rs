@@ -11,7 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::failure::Failure;
 use super::peer::{Class, Peer};
 use super::{RaftNet, schema};
-use crate::schema::Schema;
+use crate::machine::schema::Schema;
 use crate::types::NetTypes;
 
 /// How long a link may be silent during a call, at least.

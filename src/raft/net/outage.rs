@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use crate::identify::ConnectError;
+use crate::admission::identify::ConnectError;
 
 /// The members of a cluster never start at the same instant. So a peer that does not answer is
 /// logged only once this node has run for this long.

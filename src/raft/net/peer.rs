@@ -18,8 +18,8 @@ use self::refused_snapshots::RefusedSnapshot;
 use super::connection::{Connection, Target};
 use super::failure::{Failure, FailureHandling};
 use super::health::{ClassHealth, PeerHealth};
-use crate::identify::ConnectError;
-use crate::latency::{EXTENSION_FACTOR, Latency, Source};
+use crate::admission::identify::ConnectError;
+use crate::timing::latency::{EXTENSION_FACTOR, Latency, Source};
 use crate::wire::decode_response;
 
 use super::lock;

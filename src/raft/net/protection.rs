@@ -12,12 +12,12 @@ use tokio::task::JoinSet;
 
 use super::peer::{Class, Peer};
 use super::{RaftNet, Shared, lock, stalled_disk};
-use crate::admission::Activity;
-use crate::gate::Gate;
-use crate::history::encode_id;
-use crate::identify::Identifier;
+use crate::admission::decision::Activity;
+use crate::admission::gate::Gate;
+use crate::admission::history::encode_id;
+use crate::admission::identify::Identifier;
+use crate::admission::refusal::Refusal;
 use crate::monitor::Monitor;
-use crate::refusal::Refusal;
 use crate::types::{NetTypes, RaftOf};
 
 /// How often a leader collects and distributes the log positions of its followers.

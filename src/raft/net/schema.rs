@@ -6,7 +6,7 @@ use aqueduct_rpc::msg::CallOptions;
 use aqueduct_rpc::msg::tokio::RpcClient;
 use bytes::Bytes;
 
-use crate::schema::Schema;
+use crate::machine::schema::Schema;
 use crate::wire::SCHEMA;
 
 /// Returns the peer's schema.

@@ -20,10 +20,10 @@ use tokio::time::{sleep, timeout};
 
 use super::Shared;
 use super::peer::{Class, Peer, RESPONSE_TIMEOUT};
-use crate::elections::is_quorum;
-use crate::latency::{EXTENSION_FACTOR, HUNG_AFTER};
-use crate::log::LogHandle;
+use crate::admission::log_handle::LogHandle;
 use crate::monitor::Monitor;
+use crate::timing::elections::is_quorum;
+use crate::timing::latency::{EXTENSION_FACTOR, HUNG_AFTER};
 use crate::types::{NetTypes, NodeAddr};
 use crate::wire::{TIME_SYNC, decode_response};
 

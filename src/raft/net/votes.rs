@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use super::failure::{Failure, FailureHandling, ReportedError};
 use super::peer::{Class, Peer};
 use super::{RaftNet, Shared};
-use crate::elections::PreVoteTransport;
+use crate::timing::elections::PreVoteTransport;
 use crate::types::{NetTypes, NodeAddr};
 use crate::wire::{Ballot, PRE_VOTE, RELEASED_VOTE, VOTE};
 

@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use super::entry::Stage;
 use super::format::{invalid, unsealed, write_sealed};
 use super::state::State;
-use crate::backup::{Draft, HeaderError, Magic, backup_header, read_backup_header};
+use crate::directory::restore::Addresses;
+use crate::files::backup::{Draft, HeaderError, Magic, backup_header, read_backup_header};
+use crate::machine::schema::InUse;
 use crate::machine::{Machine, StateMachine, Versions};
-use crate::restore::Addresses;
-use crate::schema::InUse;
 
 pub(super) const MAGIC: Magic = *b"AQRB";
 /// The longest encoding of an index.

@@ -8,10 +8,10 @@ use aqueduct_proto::Config;
 use aqueduct_proto::crypto::PeerKey;
 
 use super::error::NodeError;
-use crate::address::port_of;
-use crate::identity::PeerIdentity;
+use crate::admission::identity::PeerIdentity;
 use crate::local::MEMBERS_MAX;
-use crate::profile::RaftProfile;
+use crate::timing::profile::RaftProfile;
+use crate::types::address::port_of;
 
 /// Settings for a [`RaftNode`](super::RaftNode).
 #[derive(Clone, Debug)]

@@ -15,17 +15,17 @@ use super::error::NodeError;
 use super::format::Format;
 use super::state::State;
 use super::store::{Auditor, Store, Types, read};
-use crate::audit::Audit;
+use crate::admission::identity::PeerIdentity;
+use crate::directory::restore::{LOG, SAVED, STATE};
 use crate::directory::{self, DirectoryError};
-use crate::durable::{retry_while_busy, sync_name};
-use crate::identity::PeerIdentity;
+use crate::files::durable::{retry_while_busy, sync_name};
+use crate::files::private::make_private;
+use crate::files::snapshots::{CURRENT, SnapshotDir};
 use crate::local::StartError;
 use crate::log::{OpenError, RedbLog};
 use crate::machine::Versions;
-use crate::private::make_private;
-use crate::restore::{LOG, SAVED, STATE};
-use crate::schema::{InUse, Schema};
-use crate::snapshots::{CURRENT, SnapshotDir};
+use crate::machine::audit::Audit;
+use crate::machine::schema::{InUse, Schema};
 
 const RECEIPT: &str = "log.redb.receipt";
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use openraft::entry::RaftPayload;
 use serde::{Deserialize, Serialize};
 
-use crate::leader_mode::{CommittedLeaderId, Membership};
 use crate::machine::Response;
+use crate::types::leader_mode::{CommittedLeaderId, Membership};
 
 pub(super) type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 

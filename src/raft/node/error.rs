@@ -3,9 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::audit::Mismatch;
+use crate::admission::refusal::Refusal;
 use crate::local::{Failure, Leader, Unserved};
-use crate::refusal::Refusal;
+use crate::machine::audit::Mismatch;
 
 /// The reason why a request to a [`RaftNode`](super::RaftNode) failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -13,10 +13,10 @@ use serde::Serialize;
 
 use super::entry::Stage;
 use super::state::State;
-use crate::applied::Applied;
-use crate::leader_mode::check_applied;
+use crate::machine::sessions::Sessions;
 use crate::machine::{Machine, StateMachine, Versions};
-use crate::sessions::Sessions;
+use crate::types::applied::Applied;
+use crate::types::leader_mode::check_applied;
 
 const MAGIC: [u8; 4] = *b"AQRS";
 const BARE: u8 = 1;

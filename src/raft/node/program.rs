@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use super::entry::{Payload, Stage};
 use super::error::RequestError;
 use crate::machine::Versions;
-use crate::schema::Schema;
-use crate::settings::Program;
+use crate::machine::schema::Schema;
+use crate::net::settings::Program;
 
 #[derive(Debug)]
 pub(super) struct Application {

@@ -13,7 +13,7 @@ use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions};
 pub(super) const PROPOSE: u16 = 0x0300;
 /// Takes the [`Stage`] that a read needs, and returns a [`Reply`] of the index to wait for.
 pub(super) const READ_INDEX: u16 = 0x0301;
-/// Takes nothing, and returns a [`Survivor`](crate::restore::Survivor). Any node serves it.
+/// Takes nothing, and returns a [`Survivor`](crate::directory::restore::Survivor). Any node serves it.
 pub(super) const STATUS: u16 = 0x0302;
 /// Takes nothing, and returns the node's latest checksums of its state.
 pub(super) const CHECKSUMS: u16 = 0x0303;
@@ -89,7 +89,10 @@ pub(super) fn parse_proposal(versions: &Versions, body: &[u8]) -> Result<Payload
 /// If such a proposal cannot be applied.
 pub fn apply_proposals<'a, S: StateMachine>(proposals: impl Iterator<Item = &'a [u8]>) {
     let versions = Versions::of::<S>();
-    let (mut state, mut log_id) = (State::new(&versions), crate::leader_mode::log_id(0, 0, 0));
+    let (mut state, mut log_id) = (
+        State::new(&versions),
+        crate::types::leader_mode::log_id(0, 0, 0),
+    );
     for body in proposals {
         let _ = (
             Postcard.decode::<Reply<Outcome>>(body),

@@ -19,15 +19,17 @@ use super::protocol::STATUS;
 use super::runtime::Boxed;
 use super::state::State;
 use super::store::Types;
-use crate::applied::Applied;
-use crate::backup::Magic;
-use crate::identity::PeerIdentity;
-use crate::leader_mode::StoredMembership;
+use crate::admission::identity::PeerIdentity;
+use crate::directory::restore::{
+    self, LOG, Probe, Restorable, Restored, Source, Survivor, create_snapshot,
+};
+use crate::files::backup::Magic;
 use crate::local::LocalNode;
 use crate::log::RedbLog;
 use crate::machine::Versions;
-use crate::restore::{self, LOG, Probe, Restorable, Restored, Source, Survivor, create_snapshot};
-use crate::sessions::Sessions;
+use crate::machine::sessions::Sessions;
+use crate::types::applied::Applied;
+use crate::types::leader_mode::StoredMembership;
 use crate::wire::WIRE_VERSION;
 
 /// How long another member may take to connect, and again to answer.

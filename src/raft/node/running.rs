@@ -31,10 +31,10 @@ use super::window::Window;
 use crate::local::{CLOSE_TIMEOUT, LocalConfig, LocalNode, SnapshotInterval};
 use crate::log::RedbLog;
 use crate::machine::Versions;
+use crate::machine::schema::Schema;
+use crate::machine::sessions::ClientSession;
+use crate::net::server::RaftServer;
 use crate::net::{LINK_CALLS_MAX, RaftNet};
-use crate::schema::Schema;
-use crate::server::RaftServer;
-use crate::sessions::ClientSession;
 
 /// How long connections may take to close before they are reset.
 const LINGER: Duration = Duration::from_millis(100);

@@ -17,9 +17,9 @@ use super::protocol::{
 };
 use super::store::Types;
 use super::window::AttemptError;
-use crate::large_requests::LargeRequests;
-use crate::restore::Survivor;
-use crate::server::RaftService;
+use crate::directory::restore::Survivor;
+use crate::net::large_requests::LargeRequests;
+use crate::net::server::RaftService;
 
 /// The most handlers. Those beyond [`FORWARDED_MAX`] are left for Raft.
 pub(super) const HANDLERS_MAX: usize = FORWARDED_MAX + 128;

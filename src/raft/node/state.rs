@@ -3,9 +3,9 @@
 use aqueduct_rpc::msg::{Codec, Postcard};
 
 use super::entry::{Command, Entry, Operation, Outcome, Payload, Stage};
-use crate::applied::Applied;
+use crate::machine::sessions::{Lookup, Sessions};
 use crate::machine::{Machine, Response, Versions};
-use crate::sessions::{Lookup, Sessions};
+use crate::types::applied::Applied;
 
 /// The largest response that a session keeps.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;

@@ -23,9 +23,9 @@ const DETERMINISTIC: &[&str] = &[
     "src/kv/snapshot.rs",
     "src/kv/state.rs",
     "src/kv/state",
-    "src/raft/applied.rs",
+    "src/raft/types/applied.rs",
     "src/raft/node/state.rs",
-    "src/raft/sessions.rs",
+    "src/raft/machine/sessions.rs",
 ];
 
 /// The files of deterministic code that may use hash maps, because they seed the hasher and never

@@ -9,7 +9,7 @@ use aqueduct::msg::tokio::{CallCx, RpcClient, RpcServer};
 use aqueduct::msg::{ClientConfig, Hello, ServerConfig};
 use aqueduct::tokio::{Listener, Stream};
 use aqueduct_raft::internal::{VOTE, WIRE_VERSION};
-use aqueduct_raft::{NodeConfig, NodeError, PeerIdentity, RaftNode, RaftProfile, RequestError};
+use aqueduct_raft::{NodeConfig, PeerIdentity, RaftNode, RequestError, StateMachine};
 use bytes::Bytes;
 use tokio::sync::watch;
 

@@ -9,8 +9,8 @@ use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use crate::audit::Checksum;
 use crate::local::Leadership;
+use crate::machine::audit::Checksum;
 use crate::net::Errand;
 use crate::node::leading::Leading;
 use crate::node::protocol::CHECKSUMS;

@@ -11,12 +11,12 @@ use tokio::time::timeout;
 use super::Running;
 use super::requests::{Forms, Served, Written};
 use crate::local::Leader;
+use crate::machine::sessions::Ticket;
 use crate::net::{Errand, Link};
 use crate::node::entry::{Operation, Outcome, Payload, Stage};
 use crate::node::error::RequestError;
 use crate::node::protocol::{PROPOSE, READ_INDEX, Reply, WINDOW_FULL};
 use crate::node::window::AttemptError;
-use crate::sessions::Ticket;
 
 /// What the attempts of one request have found.
 #[derive(Default)]

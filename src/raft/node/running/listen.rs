@@ -8,7 +8,7 @@ use aqueduct_net::tokio::{Endpoint, resolvable};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::durable::retry_while_busy;
+use crate::files::durable::retry_while_busy;
 use crate::node::config::NodeConfig;
 
 /// How long a start waits for the other members' names, if its own has only loopback addresses.

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use aqueduct_rpc::internal::TaskClock;
 
 use super::Store;
-use crate::audit::{Audit, Checksum, Digest, Mismatch, Unsaved};
+use crate::machine::audit::{Audit, Checksum, Digest, Mismatch, Unsaved};
 use crate::node::error::NodeError;
 use crate::node::state::State;
 

@@ -148,10 +148,11 @@ impl SharedPort {
     fn reserve_with(&self, state: &PortState) {
         // A successor may be adding sockets, and a predecessor may have others behind an only one.
         let has_others = state.sockets.len() == 1 && self.has_predecessors.load(Ordering::Relaxed);
-        if state.successors.is_empty() && !has_others {
-            if let Err(error) = reserve_port(&state.sockets) {
-                tracing::debug!(%error, "cannot clear SO_REUSEPORT");
-            }
+        if state.successors.is_empty()
+            && !has_others
+            && let Err(error) = reserve_port(&state.sockets)
+        {
+            tracing::debug!(%error, "cannot clear SO_REUSEPORT");
         }
     }
 
