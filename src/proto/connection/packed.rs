@@ -22,6 +22,8 @@ use crate::time::Time;
 /// The size of the stack buffer that a connection is serialized into. It is large enough for a
 /// connection with any built-in congestion controller.
 const USUAL_BYTES_MAX: usize = 1_024;
+/// How often a buffer that is too small is doubled. No connection without data comes near 1 GiB.
+const DOUBLINGS_MAX: u32 = 20;
 
 /// An idle connection in compact form. The connection's timers keep running. Unpack it to handle a
 /// timeout or any other input.
@@ -90,13 +92,15 @@ impl Connection {
         self.shrink();
         // Copy into an allocation of the exact size, because shrinking a vector would fragment the
         // heap.
-        let serialized = match postcard::to_slice(&self, &mut [0; USUAL_BYTES_MAX]) {
-            Ok(serialized) => Box::from(&*serialized),
-            Err(_) => postcard::to_stdvec(&self)
-                .expect("an idle connection is serializable")
-                .as_slice()
-                .into(),
+        let serialize = |buffer: &mut [u8]| {
+            let serialized = postcard::to_slice(&self, buffer).ok()?;
+            Some(Box::<[u8]>::from(&*serialized))
         };
+        // Serializing into a vector would compile the code for every field a second time.
+        let larger = |doublings| serialize(&mut vec![0; USUAL_BYTES_MAX << doublings]);
+        let serialized = serialize(&mut [0; USUAL_BYTES_MAX])
+            .or_else(|| (1..=DOUBLINGS_MAX).find_map(larger))
+            .expect("an idle connection is serializable");
         Packed {
             serialized,
             config: self.config.clone(),
