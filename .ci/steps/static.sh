@@ -51,7 +51,7 @@ step_dependencies() {
         -Zunstable-options --unit-graph | grep -oE '"pkg_id":"[^"]*"' | sort -u)
     count=$(wc -l <<<"$packages")
     echo "= file_transfer builds $count packages"
-    [ "$count" -le 85 ] || fail "the limit is 85 packages"
+    [ "$count" -le 75 ] || fail "the limit is 75 packages"
 }
 
 deny() {

@@ -10,6 +10,7 @@ pub mod explain;
 pub mod interrupt;
 pub mod keys;
 pub mod logging;
+#[cfg(feature = "plot")]
 pub mod plot;
 pub mod transfer;
 pub mod transport;
