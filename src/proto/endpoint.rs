@@ -310,7 +310,7 @@ impl Endpoint {
 
     /// Checks and decodes an unencrypted datagram for a live connection, and passes it to `handle`.
     /// Returning the packet would copy it.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn verify<'d, T>(
         &mut self,
         now: Time,

@@ -208,7 +208,7 @@ impl Reach {
 
     /// Restarts the user timeout if data has been queued behind unanswered probes, which must not
     /// count against it. Returns true in that case.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn on_poll(
         &mut self,
         now: Time,
@@ -226,7 +226,7 @@ impl Reach {
     }
 
     /// Records a numbered packet. With `is_first`, nothing that was sent earlier awaits an ACK.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn on_sent(
         &mut self,
         now: Time,
@@ -336,7 +336,7 @@ impl Reach {
     }
 
     /// Records a valid packet.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn on_heard(&mut self, now: Time, timers: &mut Timers) {
         self.progress.heard_at = now;
         self.probes.idle.on_received();
@@ -355,7 +355,7 @@ impl Reach {
             .on_heard_in_backoff(self.progress.heard_at, self.routing.is_in_outage(), cx);
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn on_ack(&mut self, now: Time, via: Carrier, acked: Acked) {
         self.progress.on_ack(now, acked);
         if acked.packets > 0 {
@@ -394,7 +394,7 @@ impl Reach {
     }
 
     /// Restarts the wait for more data, or stops it if the peer has none that it may send.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn expect_data(
         &mut self,
         now: Time,

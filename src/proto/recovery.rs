@@ -345,7 +345,7 @@ impl Recovery {
     }
 
     /// Returns the congestion window in bytes.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn cwnd(&self) -> u64 {
         self.control.cwnd()
     }
@@ -368,7 +368,7 @@ impl Recovery {
         self.control.burst_room(self.in_flight.bytes())
     }
 
-    #[inline(always)]
+    #[inline]
     fn update_pacing(&mut self, now: Time) {
         let is_shared = self.sharing.is_sharing_pacer();
         self.control

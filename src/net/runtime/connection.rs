@@ -399,7 +399,7 @@ impl ConnectionState {
     /// Whether the event loop can skip the flush, because the driving thread is waiting for this
     /// connection and will flush it after reading. A response can then carry the ACK. The flush is
     /// not skipped if there is data or a window update to send.
-    #[inline(always)]
+    #[inline]
     pub(super) fn can_defer_flush(&mut self) -> bool {
         self.driver.is_some_and(|driver| driver == current_id())
             && self.connection().unread() <= SHORT_MESSAGE

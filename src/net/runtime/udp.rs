@@ -232,7 +232,7 @@ impl<W> UdpIo<W> {
 
     /// Sends a batch, and queues the rest if the send buffer fills. The caller must then schedule a
     /// retry.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn send(&self, now: Time, to: &Transmit, batch: &Batch) -> Sent {
         let to = self.with_needed_source(to);
         match self.try_send(now, &to, batch.bytes(), batch.segment_size()) {
@@ -499,7 +499,7 @@ impl<W> UdpIo<W> {
         lock(&self.faults).extend(faults);
     }
 
-    #[inline(always)]
+    #[inline]
     fn send_raw(
         &self,
         socket: &Socket,
@@ -514,7 +514,7 @@ impl<W> UdpIo<W> {
         socket.send(to, bytes, segment)
     }
 
-    #[inline(always)]
+    #[inline]
     fn with_socket<T>(&self, act: impl FnOnce(&Socket) -> io::Result<T>) -> io::Result<T> {
         match self.read_socket().as_ref() {
             Some(socket) => act(socket),

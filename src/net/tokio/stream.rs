@@ -354,7 +354,7 @@ impl Stream {
     }
 
     /// Polls `read` with the unfilled part of `buf`, without advancing `buf`.
-    #[inline(always)]
+    #[inline]
     fn poll_filling(
         &self,
         cx: &mut Context<'_>,
@@ -378,7 +378,7 @@ impl Stream {
     }
 
     /// Polls `read`, and registers the waker if it would block.
-    #[inline(always)]
+    #[inline]
     pub(super) fn poll_reading(
         &self,
         cx: &mut Context<'_>,
@@ -439,7 +439,7 @@ impl Stream {
 }
 
 /// Returns the result of a read, or `None` if it would block.
-#[inline(always)]
+#[inline]
 fn completed_read(outcome: Result<usize, ReadError>) -> Option<Result<usize, Box<ReadError>>> {
     match outcome {
         Ok(len) => Some(Ok(len)),
@@ -449,7 +449,7 @@ fn completed_read(outcome: Result<usize, ReadError>) -> Option<Result<usize, Box
 }
 
 /// Returns the result of a write, or `None` if it would block.
-#[inline(always)]
+#[inline]
 fn completed_write(outcome: Result<usize, WriteError>) -> Option<Result<usize, Box<WriteError>>> {
     match outcome {
         Ok(len) => Some(Ok(len)),
@@ -458,7 +458,7 @@ fn completed_write(outcome: Result<usize, WriteError>) -> Option<Result<usize, B
     }
 }
 
-#[inline(always)]
+#[inline]
 fn io_result<E>(
     conn: &ConnectionRef,
     outcome: Result<Result<usize, Box<E>>, Blocked>,

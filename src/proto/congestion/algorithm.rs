@@ -65,7 +65,7 @@ impl Algorithm {
     }
 
     /// Like [`Controller::on_ack`], with the peer's timestamp if the ACK has one.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn on_stamped_ack(&mut self, sample: &AckSample, peer: PeerTiming) {
         match self {
             Algorithm::Bbr(bbr) => bbr.on_stamped_ack(sample, peer),
@@ -111,7 +111,7 @@ impl Algorithm {
 }
 
 impl Controller for Algorithm {
-    #[inline(always)]
+    #[inline]
     fn on_ack(&mut self, sample: &AckSample) {
         if matches!(self, Algorithm::Auto(_)) {
             self.decide(sample);
@@ -130,7 +130,7 @@ impl Controller for Algorithm {
         each!(self, controller => controller.on_mtu(mtu));
     }
 
-    #[inline(always)]
+    #[inline]
     fn cwnd(&self) -> u64 {
         each!(self, controller => controller.cwnd())
     }

@@ -112,7 +112,7 @@ impl Connection {
         self.on_read(read)
     }
 
-    #[inline(always)]
+    #[inline]
     fn on_read(&mut self, read: Result<usize, NoData>) -> Result<usize, ReadError> {
         match read {
             Ok(read) => {

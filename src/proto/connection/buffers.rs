@@ -78,7 +78,7 @@ impl Buffers {
     }
 
     /// Reports the memory to the budget. Growth has been admitted beforehand.
-    #[inline(always)]
+    #[inline]
     pub(super) fn settle(&mut self) {
         self.account.settle(self.memory());
     }
@@ -113,7 +113,7 @@ impl Buffers {
     }
 
     /// Returns whether no data is held, so that the connection can be packed.
-    #[inline(always)]
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.sender.snd_una() == self.sender.end()
             && self.receiver.read_offset() == self.receiver.highest()
@@ -131,7 +131,7 @@ impl Buffers {
 
     // --- sending ---
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn write(
         &mut self,
         source: Source<'_>,
@@ -142,19 +142,19 @@ impl Buffers {
     }
 
     /// Sizes the send buffer after an ACK of new packets.
-    #[inline(always)]
+    #[inline]
     pub(super) fn tune_sender(&mut self, path: SendConditions) {
         self.sender.tune(&self.account, path);
     }
 
     /// See [`Sender::before_ack`].
-    #[inline(always)]
+    #[inline]
     pub(super) fn before_ack(&mut self, gap: impl FnOnce() -> Nanos) {
         self.sender.before_ack(&self.account, gap);
     }
 
     /// Applies the cumulative fields of an ACK block.
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_cumulative(
         &mut self,
         fields: &AckFields,
@@ -183,14 +183,14 @@ impl Buffers {
     }
 
     /// Takes a run of packets at once, or returns `None` if each must be handled by itself.
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_run(&mut self, packets: &PacketRun<'_>) -> Option<Wake> {
         let (receiver, reserve) = self.receiving();
         receiver.on_run(packets, reserve)
     }
 
     /// Returns the receiver, and the function with which it reserves memory.
-    #[inline(always)]
+    #[inline]
     fn receiving(&mut self) -> (&mut Receiver, impl FnOnce(usize) -> bool) {
         let reserve = |memory: usize| {
             let others = [
@@ -220,13 +220,13 @@ impl Buffers {
     }
 
     /// Returns what an ACK block says about the incoming stream.
-    #[inline(always)]
+    #[inline]
     pub(super) fn advertise(&mut self, mss: u64) -> Advertisement {
         self.receiver.advertise(mss, &self.account)
     }
 
     /// Returns whether the receive window has opened enough to tell the peer.
-    #[inline(always)]
+    #[inline]
     pub(super) fn wants_window_update(&self, mss: u64) -> bool {
         self.receiver.wants_update(mss, &self.account)
     }
@@ -242,7 +242,7 @@ impl Buffers {
     }
 
     /// See [`Receiver::keep_ahead`].
-    #[inline(always)]
+    #[inline]
     pub(super) fn keep_ahead(&mut self) {
         self.receiver.keep_ahead(&mut self.account);
     }
@@ -260,7 +260,7 @@ impl Buffers {
     }
 
     /// Returns whether a stall has been reported. Only new progress then needs another check.
-    #[inline(always)]
+    #[inline]
     pub(super) fn has_reported_stall(&self) -> bool {
         self.stall.is_reported()
     }

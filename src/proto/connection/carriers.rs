@@ -38,7 +38,7 @@ impl Connection {
     }
 
     /// Counts packets that have left on a carrier.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn count_sent(&mut self, carrier: Carrier, packets: usize, bytes: usize) {
         if carrier.transport() == Transport::Udp {
             self.stats.on_udp_sent(packets, bytes);
@@ -46,7 +46,7 @@ impl Connection {
     }
 
     /// Counts packets that have arrived on a carrier, whether valid or not.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn count_received(&mut self, carrier: Carrier, packets: usize, bytes: usize) {
         if carrier.transport() == Transport::Udp {
             self.stats.on_udp_received(packets, bytes);

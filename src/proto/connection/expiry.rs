@@ -65,7 +65,7 @@ impl Connection {
         self.phase == Phase::Closed || (!is_busy && self.timers.next().is_none())
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn route_deadline(&self) -> Option<Deadline> {
         let has_any = self.reach.routing.has_alternatives();
         has_any.then(|| self.reach.route_deadline(&self.situation()))?

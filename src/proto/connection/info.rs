@@ -192,14 +192,14 @@ pub struct UdpTraffic {
 
 impl UdpTraffic {
     /// Counts packets that were sent. The sums wrap, which spares each packet an overflow check.
-    #[inline(always)]
+    #[inline]
     pub fn on_sent(&mut self, packets: usize, bytes: usize) {
         self.packets_sent = self.packets_sent.wrapping_add(len_u64(packets));
         self.bytes_sent = self.bytes_sent.wrapping_add(len_u64(bytes));
     }
 
     /// Counts packets that were received.
-    #[inline(always)]
+    #[inline]
     pub fn on_received(&mut self, packets: usize, bytes: usize) {
         self.packets_received = self.packets_received.wrapping_add(len_u64(packets));
         self.bytes_received = self.bytes_received.wrapping_add(len_u64(bytes));

@@ -127,13 +127,13 @@ impl Connection {
     }
 
     /// Returns the buffers, and a function that describes the path for the sender.
-    #[inline(always)]
+    #[inline]
     pub(super) fn sending(&mut self) -> (&mut Buffers, impl Fn() -> SendConditions) {
         let path = || send_conditions(&self.config, &self.recovery, &self.reach, &self.mtu);
         (&mut self.buffers, path)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn send_conditions(&self) -> SendConditions {
         send_conditions(&self.config, &self.recovery, &self.reach, &self.mtu)
     }
@@ -163,12 +163,12 @@ fn send_conditions(
     }
 }
 
-#[inline(always)]
+#[inline]
 fn is_local(recovery: &Recovery, reach: &Reach) -> bool {
     reach.routing.is_loopback() || is_near(recovery)
 }
 
-#[inline(always)]
+#[inline]
 fn is_near(recovery: &Recovery) -> bool {
     let min_rtt = recovery.rtt().min_nanos();
     recovery.is_low_rtt() || min_rtt.is_some_and(|rtt| rtt < LOCAL_RTT)

@@ -73,7 +73,7 @@ impl Connection {
     }
 
     /// Returns whether there is a handshake, and it passes the test.
-    #[inline(always)]
+    #[inline]
     pub(super) fn handshake_is(&self, test: impl FnOnce(&Handshake) -> bool) -> bool {
         self.handshake.as_ref().is_some_and(|it| test(it))
     }

@@ -75,7 +75,7 @@ impl Connection {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     fn on_route_in_use(&self, batch: &Batch) -> Departure {
         Departure {
             to: self.reach.routing.route().transmit(batch.ecn()),
@@ -146,7 +146,7 @@ impl Connection {
     /// Records what limits the sender. If there is nothing to transmit, it also reports that limit
     /// to the congestion controller, because the socket is then known to have accepted all earlier
     /// packets.
-    #[inline(always)]
+    #[inline]
     fn record_limit(&mut self, now: Time, is_busy: bool) {
         let is_done =
             self.phase == Phase::Closed || self.buffers.sender.half() == SendHalf::FinAcked;
@@ -219,7 +219,7 @@ impl Connection {
     }
 
     /// Builds the packets that share a batch. Returns false if there are none.
-    #[inline(always)]
+    #[inline]
     fn poll_stream(&mut self, now: Time, batch: &mut Batch, is_usual: bool) -> bool {
         if self.phase != Phase::Open {
             return false;
@@ -314,7 +314,7 @@ impl Connection {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     fn build(&mut self, now: Time, plan: Plan, batch: &mut Batch) -> bool {
         match plan {
             Plan::TimeoutProbe => self.build_timeout_probe(now, batch),

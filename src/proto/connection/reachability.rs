@@ -64,7 +64,7 @@ impl Connection {
     }
 
     /// Describes the incoming stream.
-    #[inline(always)]
+    #[inline]
     pub(super) fn inbound(&self) -> Inbound {
         Inbound {
             rcv_nxt: self.buffers.receiver.rcv_nxt(),

@@ -79,7 +79,7 @@ impl Connection {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     fn process_opened(&mut self, now: Time, ingress: Ingress<'_>, packet: &Packet<'_>, len: usize) {
         if let Some(keys) = &mut self.keys {
             keys.on_ack(|| {

@@ -37,12 +37,12 @@ impl Stats {
         self.udp
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_udp_sent(&mut self, packets: usize, bytes: usize) {
         self.udp.on_sent(packets, bytes);
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_udp_received(&mut self, packets: usize, bytes: usize) {
         self.udp.on_received(packets, bytes);
     }

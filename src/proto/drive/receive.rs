@@ -160,7 +160,7 @@ impl<'a> Received<'a> {
 
     /// Passes the current datagram to its connection, with those for it that directly follow. Returns
     /// `None` if nothing has reached the connection.
-    #[inline(always)]
+    #[inline]
     pub fn deliver(
         &mut self,
         endpoint: &mut Endpoint,
@@ -198,7 +198,7 @@ impl<'a> Received<'a> {
         self.buffer.bytes()[self.start..self.valid_end].chunks(self.stride)
     }
 
-    #[inline(always)]
+    #[inline]
     fn deliver_up_to(
         &mut self,
         limit: usize,
@@ -290,7 +290,7 @@ impl<'a> Received<'a> {
 
     /// Lets the connection keep its data in the slab. That makes the slab read-only, so nothing may be
     /// left to decrypt.
-    #[inline(always)]
+    #[inline]
     fn lend_slab(&self, connection: &mut Connection) {
         if let Buffer::Slab(slab, len) = &self.buffer
             && (self.end == *len
@@ -304,7 +304,7 @@ impl<'a> Received<'a> {
 }
 
 impl Buffer<'_> {
-    #[inline(always)]
+    #[inline]
     fn len(&self) -> usize {
         match self {
             Buffer::Slab(_, len) => *len,
@@ -312,7 +312,7 @@ impl Buffer<'_> {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     fn bytes(&self) -> &[u8] {
         match self {
             Buffer::Slab(slab, len) => &Slab::as_ref(slab)[..*len],

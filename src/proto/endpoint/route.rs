@@ -84,7 +84,7 @@ impl<'d> Incoming<'_, 'd> {
 
 impl Endpoint {
     /// Returns the connection that a datagram is addressed to, if it has one.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn addressee(&mut self, datagram: &[u8]) -> Option<Handle> {
         let header = wire::peek(datagram).ok()?;
         match header.kind {
@@ -96,7 +96,6 @@ impl Endpoint {
     }
 
     /// Routes a datagram that has no [`Endpoint::addressee`], or returns the reason for dropping it.
-    #[inline(never)]
     pub(super) fn route(
         &mut self,
         incoming: &mut Incoming<'_, '_>,

@@ -54,7 +54,7 @@ impl Block {
     }
 
     /// Calls `visit` with each cell that contains a symbol.
-    #[inline(always)]
+    #[inline]
     fn visit_cells(&self, symbol: usize, mut visit: impl FnMut(usize)) {
         let mix = |it: u64| (it ^ it >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let mut hash = mix(mix(len_u64(symbol) + 1));
@@ -170,7 +170,7 @@ impl<'d> SparseRepair<'d> {
     }
 }
 
-#[inline(always)]
+#[inline]
 fn xor<const N: usize>(sum: &mut [u8; N], other: &[u8; N]) {
     sum.iter_mut().zip(other).for_each(|(to, it)| *to ^= it);
 }

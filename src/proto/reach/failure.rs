@@ -145,7 +145,7 @@ impl Failure {
         self.record.get_or_insert_default()
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_heard(&mut self, timers: &mut Timers) {
         self.timeouts.on_heard();
         if self.record.is_some() {

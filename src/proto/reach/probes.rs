@@ -97,7 +97,7 @@ impl Probes {
 
     /// An ACK frees only as many places as it has packets. A peer could otherwise grow the flight
     /// without bound, by acknowledging only its oldest packet.
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_ack(&mut self, acked: Acked) {
         let freed = u8::try_from(acked.packets)
             .ok()

@@ -56,7 +56,7 @@ impl Progress {
         self.used_at.max(self.advanced_at)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_ack(&mut self, now: Time, acked: Acked) {
         let is_new = acked.packets > 0;
         self.has_unacked_datagram &= !is_new;

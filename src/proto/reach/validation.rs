@@ -202,7 +202,7 @@ impl Path {
     }
 
     /// Without a flight, the credit is full, because no packet that the peer triggered is tracked.
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_ack(&mut self, acked: Acked) {
         match acked.has_flight {
             true => self.on_acknowledged(len_u64(acked.packets)),

@@ -223,7 +223,6 @@ impl ProbeTimer {
     }
 
     /// Returns the backed-off wait.
-    #[cold]
     fn later_wait(&self, first: Nanos) -> Duration {
         self.backoff.wait(first.max(BACKOFF_BASE_MIN).duration())
     }

@@ -214,7 +214,7 @@ impl Account {
 
     /// Adjusts the reservation to the `memory` bytes in use, even if that exceeds the budget's
     /// limit. A reservation that is only slightly too large is left unchanged.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn settle(&mut self, memory: usize) {
         if memory > self.held || self.held - memory > SLACK_MAX {
             self.set(memory.next_multiple_of(STEP));

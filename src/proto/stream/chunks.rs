@@ -49,7 +49,7 @@ pub(super) struct ChunkStore {
 
 impl ChunkStore {
     /// Stores `data` at offset `at`, which must not be below `base`.
-    #[inline(always)]
+    #[inline]
     pub(super) fn write(&mut self, at: Offset, data: &[u8]) {
         debug_assert!(at >= self.base, "write below the read offset");
         let distance = at.len_since(self.base);
@@ -61,7 +61,7 @@ impl ChunkStore {
     }
 
     /// Returns whether `len` bytes at offset `at` lie within the first chunk, and it is allocated.
-    #[inline(always)]
+    #[inline]
     pub(super) fn has_room_for(&self, at: Offset, len: usize) -> bool {
         self.in_first_chunk(at, len).is_some()
     }

@@ -78,7 +78,7 @@ impl SendBuffer {
     }
 
     /// Copies as much of `data` as fits, and returns the number of bytes accepted.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn write(&mut self, data: &[u8]) -> usize {
         let taken = data.len().min(self.free());
         self.bytes.copy(&data[..taken], self.ring_for(taken));
@@ -225,7 +225,7 @@ impl SendBuffer {
     ///
     /// # Panics
     /// As [`SendBuffer::pieces`].
-    #[inline(always)]
+    #[inline]
     pub(crate) fn copy(&self, range: Range<Offset>, to: &mut [u8]) {
         let from = range.start.get().checked_sub(self.snd_una.get());
         match from.and_then(|from| self.bytes.contiguous(from.try_into().ok()?, to.len())) {
@@ -373,13 +373,12 @@ impl SendBuffer {
     }
 
     /// Returns the bytes that are allocated for copied data.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn allocated(&self) -> usize {
         self.bytes.ring_capacity()
     }
 
     /// Frees the allocation beyond `bytes`, as far as it holds no data.
-    #[cold]
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
         self.bytes.shrink_ring_to(bytes);
     }

@@ -26,35 +26,35 @@ pub struct Log {
 /// Without the `trace` feature these methods do nothing, and the compiler removes their calls.
 #[cfg(not(feature = "trace"))]
 impl Log {
-    #[inline(always)]
+    #[inline]
     pub(crate) fn is_on(&self) -> bool {
         false
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn record(&mut self, _at: Time, _event: impl FnOnce() -> Event) {}
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn record_acked(&mut self, _at: Time, _number: PacketNumber, _was_lost: bool) {}
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn set_receive_outcome(&mut self, _fate: Fate) {}
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn record_metrics(&mut self, _at: Time, _present: &Metrics) {}
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn record_state(&mut self, _at: Time, _present: StateSnapshot) {}
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn needs_parameters(&self) -> bool {
         false
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn record_parameters(&mut self, _at: Time, _terms: [Parameters; 2]) {}
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn unsend(&mut self, _from: PacketNumber) {}
 }
 

@@ -200,7 +200,7 @@ impl<'b> PacketBuilder<'b> {
     }
 
     /// Ends the ACK block with the arrival time of its largest packet, if `reserve` bytes stay free.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn ack_arrival(&mut self, Clock(micros): Clock, reserve: usize) {
         let bytes = micros.to_be_bytes();
         if self.room() >= reserve + bytes.len() {
@@ -213,7 +213,7 @@ impl<'b> PacketBuilder<'b> {
     ///
     /// # Panics
     /// If a cookie or token is longer than `COOKIE_BYTES_MAX`.
-    #[inline(always)]
+    #[inline]
     pub fn options(&mut self, options: &Options<'_>) {
         let len = encode_options(&mut self.buffer[self.len..], options);
         self.extend_header(len);
@@ -231,7 +231,7 @@ impl<'b> PacketBuilder<'b> {
     }
 
     /// Extends the payload by `len` bytes, and returns them for writing.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn extend_payload(&mut self, len: usize) -> &mut [u8] {
         debug_assert!(
             len == 0 || self.kind.may_carry_payload(),
@@ -286,7 +286,7 @@ impl<'b> PacketBuilder<'b> {
     }
 
     /// Encodes the base header with a zero checksum.
-    #[inline(always)]
+    #[inline]
     fn base(&self) -> [u8; BASE_LEN] {
         let words = u8::try_from(self.header_len / WORD).expect("all parts together fit a header");
         let payload_len = u16::try_from(self.payload_len).expect("a payload fits a datagram");
@@ -302,7 +302,7 @@ impl<'b> PacketBuilder<'b> {
         base
     }
 
-    #[inline(always)]
+    #[inline]
     fn ecn_counts(&mut self, counts: EcnCounts) {
         let part = self.extend_header(ECN_LEN);
         part[..4].copy_from_slice(&counts.ect0.to_be_bytes());
@@ -311,7 +311,7 @@ impl<'b> PacketBuilder<'b> {
     }
 
     /// Extends the header by `len` bytes, and returns them for writing.
-    #[inline(always)]
+    #[inline]
     fn extend_header(&mut self, len: usize) -> &mut [u8] {
         debug_assert_eq!(
             self.len, self.header_len,

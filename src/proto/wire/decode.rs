@@ -37,7 +37,7 @@ pub struct PeekedHeader {
 /// Fails for a truncated header, an unsupported version, an unknown type, a zero connection ID, or
 /// a SYN that is too short or has a destination ID. A SYN of another version gives
 /// [`DecodeError::ForeignSyn`]. The caller should verify its checksum and then reply.
-#[inline(always)]
+#[inline]
 pub fn peek(datagram: &[u8]) -> Result<PeekedHeader, DecodeError> {
     let base = Base::read(&mut Reader(datagram)).ok_or(DecodeError::Truncated)?;
     base.peek(datagram.len())
@@ -91,7 +91,7 @@ fn decode_inline(datagram: &[u8]) -> Result<Packet<'_>, DecodeError> {
 
 /// Like [`decode`], but returns `None` unless the packet is a well-formed DATA packet without
 /// options. Knowing that lets the compiler write the large result in place.
-#[inline(always)]
+#[inline]
 pub(crate) fn decode_data(datagram: &[u8]) -> Option<Packet<'_>> {
     let base = Base::read(&mut Reader(datagram))?;
     let is_data = base.kind_bits == Kind::Data.bits() && !base.has(flag::EXT);
@@ -129,7 +129,7 @@ pub fn quoted(bytes: &[u8]) -> Option<(Kind, Option<ConnectionId>, TruncatedNumb
     is_possible.then_some((kind, dcid, pn))
 }
 
-#[inline(always)]
+#[inline]
 fn is_zero(padding: &[u8]) -> bool {
     // A decrypted packet has zeros in place of its tag.
     match <[u8; TAG_BYTES]>::try_from(padding) {
@@ -161,7 +161,7 @@ struct Sections<'d> {
 }
 
 impl Base {
-    #[inline(always)]
+    #[inline]
     pub(super) fn read(datagram: &mut Reader<'_>) -> Option<Base> {
         let mut field = Reader(datagram.take::<BASE_LEN>()?);
         let [version_type, flags] = *field.take()?;
@@ -189,7 +189,7 @@ impl Base {
     }
 
     /// Checks the version, type and destination ID. `len` is the length of the datagram.
-    #[inline(always)]
+    #[inline]
     fn peek(&self, len: usize) -> Result<PeekedHeader, DecodeError> {
         if self.version != VERSION {
             return Err(self.foreign(len));
@@ -217,7 +217,6 @@ impl Base {
 
     /// Returns the error for a packet of another version. A valid SYN gets a distinct error, so
     /// that the caller can reply to it.
-    #[cold]
     fn foreign(&self, len: usize) -> DecodeError {
         if Kind::from_bits(self.kind_bits) != Some(Kind::Syn) {
             return DecodeError::Version(self.version);
@@ -235,7 +234,7 @@ impl Base {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     fn flags(&self, kind: Kind) -> Result<Flags, DecodeError> {
         let is_data = matches!(kind, Kind::Data);
         let has_stream_flag = self.has(flag::FIN | flag::PSH);
@@ -254,7 +253,7 @@ impl Base {
     }
 
     /// Splits the bytes after the base header into header and payload, and checks the padding.
-    #[inline(always)]
+    #[inline]
     fn sections<'d>(&self, kind: Kind, mut rest: Reader<'d>) -> Result<Sections<'d>, DecodeError> {
         let words = self.header_words.checked_sub(BASE_WORDS);
         let words = words.ok_or(DecodeError::HeaderTooShort)?;

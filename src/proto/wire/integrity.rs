@@ -29,7 +29,7 @@ pub fn checksum(datagram: &[u8]) -> u32 {
 
 /// Computes the checksum of a datagram whose checksum field is still zero. The field need not be
 /// skipped, so one pass is enough.
-#[inline(always)]
+#[inline]
 pub(super) fn checksum_of_new(datagram: &[u8]) -> u32 {
     crc32fast::hash(datagram)
 }
@@ -54,7 +54,7 @@ fn split(datagram: &[u8]) -> Option<(u32, u32)> {
 
 /// Computes the CRC of a datagram's `first` bytes and a zero checksum field. A separate call of the
 /// hasher for these eight bytes would take about 50 instructions more.
-#[inline(always)]
+#[inline]
 fn checksum_of_start(first: [u8; at::CHECKSUM]) -> u32 {
     // CRC-32 inverts its first four bytes and its result.
     let terms =

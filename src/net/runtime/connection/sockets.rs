@@ -60,7 +60,7 @@ impl SocketUse {
 }
 
 impl<'a> ConnectionSockets<'a> {
-    #[inline(always)]
+    #[inline]
     pub(super) fn new(
         conn: &'a Arc<SharedConnection>,
         socket_use: &'a mut SocketUse,
@@ -85,7 +85,7 @@ impl<'a> ConnectionSockets<'a> {
         self.effects
     }
 
-    #[inline(always)]
+    #[inline]
     fn send_on_socket(
         &mut self,
         connection: &Connection,
@@ -131,7 +131,6 @@ impl<'a> ConnectionSockets<'a> {
     }
 
     /// Queues the connection on a full socket. Returns false if that has space again.
-    #[cold]
     fn park(&mut self) -> bool {
         self.socket_use.parked = self.udp.park(self.conn, false);
         self.socket_use.parked
@@ -156,7 +155,7 @@ impl<'a> ConnectionSockets<'a> {
 }
 
 impl Sockets for ConnectionSockets<'_> {
-    #[inline(always)]
+    #[inline]
     fn with_batch<T>(&mut self, act: impl FnOnce(&mut Self, &mut Batch) -> T) -> T {
         self.conn.context.batches.with(|batch| act(self, batch))
     }
@@ -178,7 +177,7 @@ impl Sockets for ConnectionSockets<'_> {
         SendOutcome::All
     }
 
-    #[inline(always)]
+    #[inline]
     fn room(&mut self, transport: Transport) -> Room {
         // Even if the socket has space by now, connections that queued earlier send first.
         let is_waiting = self.socket_use.is_waiting();
@@ -196,12 +195,12 @@ impl Sockets for ConnectionSockets<'_> {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     fn has_reader(&self) -> bool {
         self.conn.readers.any()
     }
 
-    #[inline(always)]
+    #[inline]
     fn limit_inflow(&mut self, connection: &mut Connection) {
         if self.udp.credit.is_active() || self.socket_use.share.is_some() {
             self.share_credit(connection);

@@ -261,7 +261,6 @@ impl Routes<'_> {
     }
 
     /// Queues a connection for `accept`.
-    #[cold]
     fn enqueue(&mut self, conn: Arc<SharedConnection>) {
         if let Some(backlog) = self.state.backlog.clone() {
             backlog.push(OwnedConnection(ConnectionRef::new(self.shard, conn)));
@@ -293,7 +292,6 @@ impl Routes<'_> {
     }
 
     /// Sends the endpoint's stateless reply. Under backpressure it may be dropped, like any packet.
-    #[cold]
     fn send_reply(&mut self, to: &Transmit) {
         if self.udp.is_stalled() {
             return;

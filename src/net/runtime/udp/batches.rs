@@ -13,7 +13,7 @@ pub(crate) struct Batches([Mutex<Option<Box<Batch>>>; KEPT_MAX]);
 
 impl Batches {
     /// Calls `act` with a batch, which it must clear before use.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut Batch) -> T) -> T {
         let (mut kept, mut own) = (self.0.iter().find_map(|it| it.try_lock().ok()), None);
         let slot = kept.as_deref_mut().unwrap_or(&mut own);

@@ -25,7 +25,7 @@ pub(super) struct Drops {
 
 impl Drops {
     /// Returns whether `batch` reports new drops.
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_received(&self, batch: &RecvBatch) -> bool {
         if batch.len <= batch.stride && batch.drops.is_none() && self.further.load(Relaxed) == 0 {
             return false;

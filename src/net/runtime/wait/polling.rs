@@ -53,7 +53,7 @@ impl ConnectionRef {
     }
 
     /// Calls `attempt`. If it returns `None`, calls `or_else` before releasing the lock.
-    #[inline(always)]
+    #[inline]
     fn try_here<T>(
         &self,
         attempt: &mut impl FnMut(&mut ConnectionState) -> Option<T>,

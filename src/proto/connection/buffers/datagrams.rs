@@ -107,7 +107,6 @@ impl<Stamp> Queue<Stamp> {
 }
 
 impl Queues {
-    #[inline(never)]
     fn expire(&mut self, now: Time) {
         let Some(max_age) = self.max_age else {
             return;

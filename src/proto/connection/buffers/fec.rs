@@ -68,7 +68,7 @@ impl Fec {
         (self.schedule, self.restorer) = (None, None);
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn memory(&self) -> usize {
         match (&self.schedule, &self.restorer) {
             (None, None) => 0,

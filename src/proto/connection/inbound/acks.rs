@@ -184,7 +184,7 @@ impl Connection {
     }
 
     /// Applies the cumulative fields of an ACK block: offset, window and unread count.
-    #[inline(always)]
+    #[inline]
     fn process_cumulative(&mut self, fields: &AckFields) {
         if fields.dropped != self.buffers.sender.is_peer_short() {
             self.pace_for_short_peer(fields.dropped);

@@ -16,7 +16,7 @@ pub(super) struct WithAck {
 
 impl Connection {
     /// Writes the header of the next packet.
-    #[inline(always)]
+    #[inline]
     pub(super) fn start_packet<'b>(
         &mut self,
         room: &'b mut [u8],
@@ -60,13 +60,13 @@ impl Connection {
         self.overhead() + self.cookie().map_or(0, Options::cookie_len)
     }
 
-    #[inline(always)]
+    #[inline]
     fn cookie(&self) -> Option<&[u8]> {
         self.handshake.as_ref()?.cookie()
     }
 
     /// Returns whether the next packet with room for an ACK block should carry one.
-    #[inline(always)]
+    #[inline]
     pub(super) fn owes_ack(&self) -> bool {
         self.acks.is_pending() || self.handshake_is(Handshake::is_confirming)
     }

@@ -86,7 +86,7 @@ impl Connection {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     pub(in crate::connection) fn next_in_stream(&self) -> Next {
         self.buffers
             .sender

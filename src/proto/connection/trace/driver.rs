@@ -12,12 +12,12 @@ use crate::trace::Tracer;
 #[cfg(not(feature = "trace"))]
 impl Connection {
     /// Returns a tracer that is off.
-    #[inline(always)]
+    #[inline]
     pub fn open_trace(&mut self, _local: SocketAddr, _wall: fn() -> Option<Duration>) -> Tracer {
         Tracer::default()
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn write_trace(&mut self, _tracer: &mut Tracer) {}
 }
 

@@ -11,7 +11,7 @@ pub(super) const UNKNOWNS_MAX: usize = 80;
 pub(super) type Equation = [u8; UNKNOWNS_MAX + ROW_BYTES];
 
 /// Replaces each row of `bytes` by a function of it and the same row of `other`.
-#[inline(always)]
+#[inline]
 fn combine<const N: usize>(bytes: &mut [u8; N], other: &[u8; N], map: impl Fn(u128, u128) -> u128) {
     const { assert!(N.is_multiple_of(ROW_BYTES)) };
     let (rows, others) = (bytes.as_chunks_mut().0, other.as_chunks::<ROW_BYTES>().0);
@@ -20,12 +20,12 @@ fn combine<const N: usize>(bytes: &mut [u8; N], other: &[u8; N], map: impl Fn(u1
     }
 }
 
-#[inline(always)]
+#[inline]
 pub(super) fn add<const N: usize>(sum: &mut [u8; N], term: &[u8; N]) {
     combine(sum, term, |sum, term| sum ^ term);
 }
 
-#[inline(always)]
+#[inline]
 fn double<const N: usize>(bytes: &mut [u8; N]) {
     const LOW_BITS: u128 = u128::MAX / 255;
     combine(bytes, &[0; N], |it, _| {

@@ -74,7 +74,7 @@ impl LateData {
         highest > self.pushed
     }
 
-    #[inline(always)]
+    #[inline]
     pub(in crate::reach) fn on_data(
         &mut self,
         packets: u32,
@@ -135,7 +135,7 @@ impl LateData {
     }
 
     /// Returns whether the peer has data that it may send.
-    #[inline(always)]
+    #[inline]
     fn is_data_due(&self, inbound: Inbound) -> bool {
         let has_more = self.peer_has_more(inbound.highest) && !inbound.is_blocked;
         !inbound.is_complete && (inbound.rcv_nxt < inbound.highest || has_more)

@@ -161,7 +161,7 @@ impl WindowTuner {
     }
 
     /// Ends a tuning round, which lasts about one RTT, and computes the new receive window.
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_round(&mut self, round: Round) -> Tuned {
         let least = if round.is_local() {
             LOCAL_ROUND

@@ -72,7 +72,7 @@ impl Receiver {
     }
 
     /// Returns what to put in an ACK block, and records it as sent.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn advertise(&mut self, mss: u64, account: &Account) -> Advertisement {
         let ack_offset = self.ack_offset();
         let edge = self.credit.advertise(self.window_start(account), mss);
@@ -128,7 +128,7 @@ impl Receiver {
     }
 
     /// Resizes the window. Returns true if a PROBE should be sent to get an RTT sample.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn tune(&mut self, now: Time, path: ReceiveConditions, account: &Account) -> bool {
         let window = self.window() - self.lead.replace(0);
         self.lead.on_round(self.read_offset(), path.is_far);
@@ -164,7 +164,7 @@ impl Receiver {
     }
 
     /// Updates the window's lead. Call it after data has arrived or was read.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn keep_ahead(&mut self, account: &mut Account) {
         if self.lead.is_allowed() && self.read_offset() > Offset::ZERO {
             self.update_lead(account);

@@ -59,7 +59,7 @@ impl Sender {
 
     /// Applies the offset, window and unread count of an ACK block. They make up for any earlier ACK
     /// that was lost.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn on_cumulative(
         &mut self,
         fields: &AckFields,

@@ -32,7 +32,7 @@ enum Demand {
 
 impl Sender {
     /// Sets the capacity, and its part beyond the peer's window. Nothing else changes them.
-    #[inline(always)]
+    #[inline]
     fn resize(&mut self, demand: Demand, account: &Account, path: SendConditions) {
         let (min, max) = (path.capacity_min, path.capacity_max);
         let grown_to = |wanted: usize| wanted.min(max).max(min).max(self.buffer.capacity());
@@ -58,7 +58,7 @@ impl Sender {
 
     /// Frees the memory that the peer's window no longer lets the buffer use, because its reader has
     /// stopped or is slow. The margin keeps a varying window from causing a copy each time.
-    #[inline(always)]
+    #[inline]
     pub(super) fn fit_to_window(&mut self) {
         if self.buffer.allocated() > self.beyond_window {
             let window = self.limit().len_since(self.snd_una());
@@ -71,7 +71,7 @@ impl Sender {
     }
 
     /// Resizes the buffer after the congestion window or the free memory may have changed.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn tune(&mut self, account: &Account, path: SendConditions) {
         self.resize(Demand::Flight, account, path);
     }

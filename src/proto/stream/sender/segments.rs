@@ -24,7 +24,7 @@ pub(crate) enum Next {
 
 impl Sender {
     /// Returns what to send, if a full packet has room for `room` bytes of the stream.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn next(&self, room: impl FnOnce() -> u64) -> Next {
         match self.unsent() {
             _ if self.has_lost() => Next::Lost,

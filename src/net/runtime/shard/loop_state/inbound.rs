@@ -73,7 +73,7 @@ impl Inbound {
 }
 
 /// Returns how much a batch counts toward an iteration's limit of datagrams.
-#[inline(always)]
+#[inline]
 pub(crate) fn datagram_count(batch: &RecvBatch) -> usize {
     match batch.stride.clamp(1, DATAGRAM_BYTES) {
         unit if batch.len <= unit => 1,

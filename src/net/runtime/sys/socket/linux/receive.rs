@@ -79,7 +79,7 @@ impl Socket {
     ///
     /// # Errors
     /// As [`Socket::receive`].
-    #[inline(always)]
+    #[inline]
     pub(crate) fn receive_several(
         &self,
         into: &mut Receiver,
@@ -97,7 +97,7 @@ impl Socket {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     fn read(
         &self,
         io: &UdpSocket,

@@ -91,7 +91,7 @@ impl Socket {
 
     /// Sends one datagram without control messages. This saves the kernel copying a header and an
     /// iovec.
-    #[inline(always)]
+    #[inline]
     fn send_plain(&self, to: &SocketAddr, bytes: &[u8]) -> Result<(), Errno> {
         let sent = rustix::io::retry_on_intr(|| match self.connected {
             true => rustix::net::send(&self.io, bytes, SendFlags::DONTWAIT),
