@@ -46,7 +46,7 @@ pub(crate) const REMOVAL: u16 = 0x010d;
 pub(crate) const RELEASED_VOTE: u16 = 0x010e;
 /// The bit of HELLO's `features` with which a node announces [`RELEASED_VOTE`] and
 /// [`AppendResponse::ConflictAmong`]. Every peer must have it.
-pub(crate) const V2_FEATURE: u32 = 8;
+pub const V2_FEATURE: u32 = 8;
 /// The method with which a leader whose disk has stalled asks how long a sync takes.
 pub(crate) const TIME_SYNC: u16 = 0x010f;
 

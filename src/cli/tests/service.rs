@@ -94,6 +94,8 @@ fn dead_run_is_forgotten_at_a_server_of_version_1() {
     let command = format!("tunnel connect {udp} --listen 127.0.0.1:0 --insecure");
     let files = || Vec::from_iter(fs::read_dir(sandbox.path(RUNS)).unwrap().flatten());
     let first = sandbox.serve(&command);
+    // A client creates its file after it has printed its address, and connects after that.
+    listener.accept().unwrap();
     let dead = files()[0].path();
     drop(first);
     let (second, _) = sandbox.serve(&command);

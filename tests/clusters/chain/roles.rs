@@ -15,7 +15,7 @@ use aqueduct_chain::{Chain, ChainNode, NodeConfig, Store};
 use aqueduct_kv::internal::KvTypes;
 use aqueduct_kv::{Consistency, KvClient, KvNode};
 use aqueduct_raft::PeerIdentity;
-use aqueduct_raft::internal::WIRE_VERSION;
+use aqueduct_raft::internal::{V2_FEATURE, WIRE_VERSION};
 use aqueduct_secure::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use aqueduct_secure::rustls::server::WebPkiClientVerifier;
 use aqueduct_secure::rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -65,6 +65,7 @@ const NODE_METHODS: &[Method] = &[
     (0x010b, "APPEND_AHEAD", NamedNode),
     (0x010d, "REMOVAL", NamedNode),
     (0x010e, "RELEASED_VOTE", NamedNode),
+    (0x010f, "TIME_SYNC", NamedNode),
     (0x0200, "WRITE", Unlisted),
     (0x0201, "READ", Reader),
     (0x0202, "READ_INDEX", Reader),
@@ -187,6 +188,7 @@ impl Keys {
             cluster: CLUSTER,
             node: PeerIdentity::of(CLUSTER, &2_u64).unwrap().node,
             wire,
+            features: V2_FEATURE,
             ..Hello::default()
         };
         let stream = Stream::connect_with(address, &self.config(role)).await;
@@ -307,7 +309,7 @@ fn request_of(node: u64, method: &str) -> Option<Vec<u8>> {
         "RELEASED_VOTE" => encode(&(vote, None::<()>, vote)),
         "SNAPSHOT" => with_length(&encode(&(vote, meta))),
         "CAMPAIGN" => encode(&(vote, 1_u8)),
-        "IDENTIFY" | "RESERVE" | "REMOVAL" => return None,
+        "IDENTIFY" | "RESERVE" | "REMOVAL" | "TIME_SYNC" => return None,
         _ => panic!("say whether {method} carries a vote"),
     })
 }
