@@ -59,6 +59,7 @@ fn hung_leader<Q: Quorum>(background: Option<(Role, Fault)>) {
 }
 
 #[test]
+#[ignore = "runs in the full tier"]
 fn a_replaced_founder_of_a_store_does_not_elect_itself() {
     replaced_founder::<KvNode>();
 }

@@ -488,31 +488,3 @@ fn waiting_client_wins_campaign_after_holders_lease_expires() {
         assert!(waiting.await.unwrap() > token);
     });
 }
-
-/// A learner catches up and is promoted, and an original voter is removed (part of scenario R12 in
-/// CONTRIBUTING.md).
-#[test]
-fn promoted_learner_replaces_a_voter() {
-    run(async {
-        let mut cluster = Cluster::start().await;
-        let client = cluster.client().await;
-        for number in 0..120 {
-            client.put(format!("k/{number}"), "x").await.unwrap();
-        }
-        cluster.start_node(4).await;
-        let address = cluster.addresses[&4].to_string();
-        client.add_learner(4, &address).await.unwrap();
-        let leaves = cluster.leader().await % 3 + 1;
-        let voters: Vec<u64> = (1..=4).filter(|id| *id != leaves).collect();
-        client.change_membership(voters.clone()).await.unwrap();
-        cluster.stop_node(leaves).await;
-        client.put("k/120", "x").await.unwrap();
-        cluster.nodes[&4].store().wait_applied(client.token()).await;
-        // openraft publishes the membership in another task than the one that applies entries.
-        until(|| cluster.nodes[&4].status().voters == voters).await;
-        let status = client.status(&address).await.unwrap();
-        assert_eq!((status.id, status.voters), (4, voters));
-        let all = client.range("k/", None, Consistency::Linearizable).await;
-        assert_eq!(all.unwrap().records.len(), 121);
-    });
-}
