@@ -368,7 +368,7 @@ impl Recovery {
         self.control.burst_room(self.in_flight.bytes())
     }
 
-    #[inline]
+    #[inline(always)]
     fn update_pacing(&mut self, now: Time) {
         let is_shared = self.sharing.is_sharing_pacer();
         self.control

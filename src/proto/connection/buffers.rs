@@ -113,7 +113,7 @@ impl Buffers {
     }
 
     /// Returns whether no data is held, so that the connection can be packed.
-    #[inline]
+    #[inline(always)]
     pub(super) fn is_empty(&self) -> bool {
         self.sender.snd_una() == self.sender.end()
             && self.receiver.read_offset() == self.receiver.highest()

@@ -219,7 +219,7 @@ impl Connection {
     }
 
     /// Builds the packets that share a batch. Returns false if there are none.
-    #[inline]
+    #[inline(always)]
     fn poll_stream(&mut self, now: Time, batch: &mut Batch, is_usual: bool) -> bool {
         if self.phase != Phase::Open {
             return false;

@@ -160,7 +160,7 @@ impl Recovery {
     /// Returns whether the event loop has missed the recovery deadline by more than a PTO. The
     /// process was then probably suspended, and an RTT sample would include the time that the ACK
     /// spent in the socket buffer.
-    #[inline]
+    #[inline(always)]
     fn was_suspended(&self, now: Time) -> bool {
         let pto = self.timing.pto();
         // Before the first timeout, the deadline is later than the oldest tracked packet.
@@ -256,7 +256,7 @@ impl Recovery {
 }
 
 impl NewlyAcked {
-    #[inline]
+    #[inline(always)]
     fn add(&mut self, number: PacketNumber, packet: &Resolved, is_current_path: bool) {
         let is_sample = !packet.was_lost && !packet.contents.path_probe;
         if self.largest.is_none_or(|largest| number > largest.number) {

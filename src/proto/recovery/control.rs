@@ -155,7 +155,7 @@ impl Control {
     }
 
     /// Returns the congestion window in bytes.
-    #[inline]
+    #[inline(always)]
     pub(super) fn cwnd(&self) -> u64 {
         self.controller.cwnd()
     }
@@ -236,7 +236,7 @@ impl Control {
     }
 
     /// Records that `limit` prevents sending more.
-    #[inline]
+    #[inline(always)]
     pub(super) fn on_drained(&mut self, now: Time, limit: Limit, inflight: u64) {
         let begins_gap = self.delivery.may_begin_gap(limit);
         let open_at = begins_gap.then(|| self.open_at(now, inflight)).flatten();
@@ -265,7 +265,7 @@ impl Control {
     }
 
     /// Returns whether the ACK of this packet may grow the congestion window.
-    #[inline]
+    #[inline(always)]
     pub(super) fn may_grow(&self, number: PacketNumber) -> bool {
         self.period.is_after_reduction(number) && self.usage.was_full_since(number)
     }
@@ -335,7 +335,7 @@ impl Control {
     }
 
     /// Overwrites `saved`, because building a new value would copy each field twice.
-    #[inline]
+    #[inline(always)]
     pub(super) fn save(&self, saved: &mut Checkpoint) {
         saved.pacer = self.pacer.clone();
         saved.delivery = self.delivery;
@@ -352,7 +352,7 @@ impl Control {
 }
 
 /// Returns `rtt`, or the initial RTT before the first sample.
-#[inline]
+#[inline(always)]
 fn rtt_or_initial(rtt: Option<Nanos>) -> Duration {
     rtt.unwrap_or(Nanos::of(INITIAL_RTT)).duration()
 }

@@ -191,7 +191,7 @@ impl EcnValidation {
 
     /// Checks the counts against the packets sent. Returns the increase in CE, or 0 if the counts
     /// are invalid.
-    #[inline]
+    #[inline(always)]
     fn compare(&mut self, counts: EcnCounts, newly_acked: u64) -> u64 {
         let before = self.counted;
         let uncounted = self.uncounted;

@@ -219,7 +219,7 @@ impl InFlight {
     }
 
     /// Begins an idle period if the last packet has just left the flight. Returns whether it has.
-    #[inline]
+    #[inline(always)]
     pub(super) fn begin_idle(&mut self, now: Time) -> bool {
         let has_ended = self.packets() == 0 && self.idle_since.is_none();
         if has_ended {
@@ -234,7 +234,7 @@ impl InFlight {
     }
 
     /// Skips a packet number if one is due, which is about once per window (RFC 9000 s21.4).
-    #[inline]
+    #[inline(always)]
     pub(super) fn skip_number_if_due(&mut self) {
         let next = self.next_number();
         if self.skips.is_due(next, self.packets()) {
@@ -250,7 +250,7 @@ impl InFlight {
 
     /// Forgets and returns the last skipped packet number once it no longer affects loss detection,
     /// and chooses the next one to skip. `window` returns the congestion window in packets.
-    #[inline]
+    #[inline(always)]
     pub(super) fn retire_skipped(&mut self, window: impl FnOnce() -> u64) -> Option<PacketNumber> {
         let next = self.next_number();
         if self.skips.is_overdue(next) {
@@ -261,7 +261,7 @@ impl InFlight {
         self.skips.retire(oldest, self.largest_acked, next, window)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn checkpoint(&self) -> Checkpoint {
         Checkpoint {
             sent: self.sent.mark(),

@@ -36,7 +36,7 @@ impl LossHistory {
     }
 
     /// Counts a packet of the current path that was acknowledged while in flight.
-    #[inline]
+    #[inline(always)]
     pub(super) fn on_acked(&mut self, contents: &Contents) {
         self.rate.on_acked(contents);
     }

@@ -147,7 +147,7 @@ impl LossRate {
         self.unshared.lost = self.unshared.lost.saturating_sub(1);
     }
 
-    #[inline]
+    #[inline(always)]
     fn count(&mut self, contents: &Contents, lost: u16) {
         (self.all.lost, self.all.packets) = (self.all.lost + lost, self.all.packets + 1);
         self.unshared = self.unshared.merged(Counts { lost, packets: 1 });

@@ -99,7 +99,7 @@ impl RttEstimator {
     ///
     /// A sample far below the minimum RTT restarts the estimate. All earlier samples then included
     /// a wait, as in a burst of handshakes, and would inflate the timeouts for many round trips.
-    #[inline]
+    #[inline(always)]
     pub(super) fn sample_nanos(&mut self, rtt: Nanos, ack_delay: Nanos) {
         let rtt = rtt.max(RTT_MIN);
         if self.min_nanos() > Some(rtt + rtt.max(RESTART_GAP_MIN)) {

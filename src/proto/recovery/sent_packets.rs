@@ -146,7 +146,7 @@ impl SentPackets {
     }
 
     /// Returns the oldest packet in flight.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn oldest_in_flight(&self) -> Option<Oldest> {
         match self.slots.get(self.resolved)? {
             Slot::Tracked(record) => Some(Oldest {
@@ -202,7 +202,7 @@ impl SentPackets {
     /// first.
     ///
     /// The cost depends on the number of those packets, not on the length of the range.
-    #[inline]
+    #[inline(always)]
     pub(super) fn acknowledge(
         &mut self,
         has_fast_path: bool,
@@ -250,7 +250,7 @@ impl SentPackets {
 
     /// Like [`SentPackets::acknowledge`], for the common case that one packet is tracked, is in
     /// flight and is in `range`. Otherwise it changes nothing and returns `None`.
-    #[inline]
+    #[inline(always)]
     fn acknowledge_only(
         &mut self,
         range: &RangeInclusive<PacketNumber>,

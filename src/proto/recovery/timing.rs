@@ -130,7 +130,7 @@ impl Timing {
     }
 
     /// Restarts the probe timer for a sent packet.
-    #[inline]
+    #[inline(always)]
     pub(super) fn on_sent(&mut self, now: Time, timing: AckTiming) {
         self.probe_timer.on_sent(now, timing);
     }
@@ -142,7 +142,7 @@ impl Timing {
 
     /// Restarts the probe timer for an ACK that newly acknowledges packets, and that the peer has
     /// held for `delay`. Returns the round trip of the largest one, if it has one.
-    #[inline]
+    #[inline(always)]
     pub(super) fn on_newly_acked(
         &mut self,
         now: Time,
@@ -219,7 +219,7 @@ impl Timing {
     ///
     /// Until then, the late samples must lengthen the timers. The pause has left a queue, and
     /// connections that kept timing out would refill it with their probes.
-    #[inline]
+    #[inline(always)]
     fn track_pause(&mut self, trip: RoundTrip, pto: Nanos, next: PacketNumber) {
         let RoundTrip { number, time, .. } = trip;
         match self.pto_before_pause {

@@ -71,7 +71,7 @@ struct Checkpoint {
 
 impl Recovery {
     /// Starts a new batch. Earlier packets can no longer be rolled back.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn begin_batch(&mut self, now: Time) {
         self.commit_batch();
         self.forget_old_losses(now);

@@ -104,7 +104,7 @@ impl Assembler {
     ///
     /// # Errors
     /// See [`AssemblerError`]. Nothing is inserted on an error.
-    #[inline]
+    #[inline(always)]
     pub fn insert(
         &mut self,
         at: Offset,
@@ -129,7 +129,7 @@ impl Assembler {
     }
 
     /// Inserts in-order data, which begins at `rcv_nxt`.
-    #[inline]
+    #[inline(always)]
     fn insert_in_order(&mut self, data: &[u8], end: Offset) -> Inserted {
         if !self.out_of_order.is_empty() {
             return self.fill_gap(data, end);
@@ -257,7 +257,7 @@ impl Assembler {
     }
 
     /// Copies in-order bytes into `buf` without consuming them, and returns their number.
-    #[inline]
+    #[inline(always)]
     pub fn peek(&self, buf: &mut [u8]) -> usize {
         let len = buf.len().min(self.unread());
         match self.slab_refs.is_empty() {
@@ -331,7 +331,7 @@ impl Assembler {
     }
 
     /// Marks the next `len` in-order bytes as read, and releases their memory.
-    #[inline]
+    #[inline(always)]
     fn consume(&mut self, len: usize) {
         self.read_offset = self.read_offset.plus_len(len);
         self.history = (self.history + len).min(self.history_max);
@@ -395,7 +395,7 @@ impl Assembler {
 
     /// Returns the most memory that inserting a segment could allocate, in bytes. This is 0 if the
     /// segment would go into a chunk or a receive buffer (a slab) that the stream already holds.
-    #[inline]
+    #[inline(always)]
     pub fn room_for(&self, at: Offset, len: usize) -> usize {
         let is_next = at == self.rcv_nxt && self.out_of_order.is_empty();
         let fits = match self.slab_refs.is_in_batch() {

@@ -127,7 +127,7 @@ impl Store {
     }
 
     /// Iterates over the slices that hold `from..to`, relative to the first stored byte.
-    #[inline]
+    #[inline(always)]
     pub(super) fn slices(&self, from: usize, to: usize) -> impl Iterator<Item = &[u8]> {
         let (mut at, mut index) = (from, 0);
         let (mut front, mut back): (&[u8], &[u8]) = (&[], &[]);
@@ -151,7 +151,7 @@ impl Store {
     }
 
     /// Returns `len` bytes from position `from` on, if they are one slice of the ring.
-    #[inline]
+    #[inline(always)]
     pub(super) fn contiguous(&self, from: usize, len: usize) -> Option<&[u8]> {
         if !self.pieces.is_empty() {
             return None;
@@ -272,7 +272,7 @@ impl Store {
     }
 
     /// Frees the ring buffer if it is empty and its capacity in bytes exceeds the `kept` argument.
-    #[inline]
+    #[inline(always)]
     pub(super) fn shrink(&mut self, kept: usize) {
         if self.ring.is_empty() && self.ring.capacity() > kept {
             self.ring = VecDeque::new();

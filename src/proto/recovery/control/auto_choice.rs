@@ -54,7 +54,7 @@ impl Control {
 
     /// Handles an ACK for a packet that was sent with a full window. Returns whether the controller
     /// has been replaced.
-    #[inline]
+    #[inline(always)]
     pub(super) fn reconsider_on_ack(
         &mut self,
         now: Time,

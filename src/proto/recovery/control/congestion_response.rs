@@ -46,7 +46,7 @@ impl Control {
     /// Like an advance of SND.UNA in TCP, this shows that retransmissions get through (RFC 9937 s6,
     /// SafeACK). PRR ends when every packet sent before the reduction is acknowledged or lost, and
     /// PRR allows the whole new window.
-    #[inline]
+    #[inline(always)]
     pub(in crate::recovery) fn update_prr(
         &mut self,
         delivered: u64,
@@ -98,7 +98,7 @@ impl Control {
 
     /// Ends the recovery period if `largest` was sent after it began. `next` is the next packet to
     /// be sent.
-    #[inline]
+    #[inline(always)]
     pub(in crate::recovery) fn on_largest_acked(
         &mut self,
         largest: PacketNumber,

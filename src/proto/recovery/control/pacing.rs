@@ -25,7 +25,7 @@ impl Control {
     ///
     /// `waiting` is the bytes queued for sending, including this packet's. If they are less than the
     /// pacer's quantum, it waits only for enough credit to send them.
-    #[inline]
+    #[inline(always)]
     pub(in crate::recovery) fn pacer_wait(
         &self,
         now: Time,
@@ -44,7 +44,7 @@ impl Control {
     }
 
     /// Returns when the pacer allows a full datagram, or `None` if the window does not.
-    #[inline]
+    #[inline(always)]
     pub(super) fn open_at(&self, now: Time, inflight: u64) -> Option<Time> {
         let room = self.cwnd_room(inflight);
         (room >= self.mtu.into()).then(|| self.pacer.ready_at(now, self.mtu, room).unwrap_or(now))
@@ -72,7 +72,7 @@ impl Control {
     }
 
     /// Allows another burst on a path without pacing.
-    #[inline]
+    #[inline(always)]
     pub(in crate::recovery) fn renew_burst(&mut self) {
         self.pacer.renew_burst(self.controller.cwnd());
     }

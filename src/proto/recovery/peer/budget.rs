@@ -40,14 +40,14 @@ pub(super) struct Slot {
 }
 
 impl ProbeBudget {
-    #[inline]
+    #[inline(always)]
     pub(super) fn on_acked(&self, sent_at: Time) {
         if sent_at > self.answered() {
             self.answered.store(sent_at.as_nanos(), Relaxed);
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn answered(&self) -> Time {
         Time::from_nanos(self.answered.load(Relaxed))
     }

@@ -54,7 +54,7 @@ pub(crate) enum Wait {
 
 impl Sharing {
     /// Handles an ACK. `sent_at` is the send time of its newest packet in flight, or else zero.
-    #[inline]
+    #[inline(always)]
     pub(in crate::recovery) fn on_acked(&mut self, sent_at: Time) {
         if let Some(peer) = &self.peer {
             peer.0.budget.on_acked(sent_at);
@@ -113,7 +113,7 @@ impl Sharing {
     }
 
     /// Returns when to handle a probe timeout that expires `at`, after `pto_count` earlier ones.
-    #[inline]
+    #[inline(always)]
     pub(in crate::recovery) fn after_wait(&self, at: Time, pto_count: u32) -> Time {
         let Some(until) = self.silence.as_ref().and_then(|it| it.waits_until) else {
             return at;

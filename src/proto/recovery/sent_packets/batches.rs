@@ -67,7 +67,7 @@ pub(super) struct Batches {
 
 impl Batches {
     /// Records a sent packet of `size` bytes and returns the index of its snapshot.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, snapshot: &Snapshot, size: u16) -> u32 {
         let size = usize::from(size);
         match self.ring.back_mut() {
