@@ -94,7 +94,7 @@
 //! |---|---|
 //! | `runtime` (default) | [`Stream`], [`Listener`], [`Endpoint`] and [`monitor`] |
 //! | `dual` | [`dual`], whose streams and listeners also speak plain TCP |
-//! | `tokio` | [`tokio`](crate::tokio), which follows `tokio::net`, and `dual` |
+//! | `tokio` | [`tokio`], which follows `tokio::net`, and `dual` |
 //! | `futures` | The `futures-io` traits for those streams |
 //! | `axum`, `hyper`, `tonic` | Adapters for these libraries, in `aqueduct::tokio` |
 //! | `mio` | `aqueduct::mio`, which follows `mio::net` (Linux) |
