@@ -109,9 +109,12 @@ pub use key_list::{
     read_server_keys_of,
 };
 pub use private_key::{PrivateKey, default_provider};
-// The reference of `aqueduct` would otherwise include all of rustls, because rustdoc ignores
-// `no_inline` in another crate.
-#[doc(hidden)]
-pub use rustls;
 pub use security::Security;
 pub use trust::TrustList;
+
+// A re-export would put all of rustls into the reference of `aqueduct`, because rustdoc ignores its
+// attributes in another crate.
+#[doc(hidden)]
+pub mod rustls {
+    pub use ::rustls::*;
+}
