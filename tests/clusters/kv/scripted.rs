@@ -13,8 +13,8 @@ use aqueduct_kv::{
     Request, Versioned,
 };
 use aqueduct_raft::RaftProfile;
-use aqueduct_raft::internal::{V2_FEATURE, WIRE_VERSION};
 use aqueduct_raft::internal::log_id;
+use aqueduct_raft::internal::{V2_FEATURE, WIRE_VERSION};
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{BasicNode, Entry, EntryPayload, Membership, Vote};
