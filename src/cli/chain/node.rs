@@ -18,6 +18,7 @@ use super::cli::{CLUSTER, ControlArguments, NodeArguments};
 use crate::allow::{AllowList, Role};
 use crate::cluster::keys::read_all;
 use crate::cluster::output::{Done, Output, with_causes};
+use crate::cluster::problems::warn_of_problems;
 use crate::cluster::signal::interrupted;
 use crate::cluster::timing::warn_of_long_paths;
 
@@ -85,6 +86,7 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
     tokio::select! {
         () = interrupted => Ok(node.shutdown().await.map_err(failed)?),
         error = node.stopped() => Err(failed(error).into()),
+        never = warn_of_problems(&node, out) => match never {},
         never = warn_of_long_paths(&node, &ids, heartbeat, out) => match never {},
     }
 }

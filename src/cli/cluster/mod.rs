@@ -6,6 +6,7 @@ pub(crate) mod demo;
 pub(crate) mod escape;
 pub(crate) mod keys;
 pub(crate) mod output;
+pub(crate) mod problems;
 pub(crate) mod runtime;
 pub(crate) mod signal;
 pub(crate) mod timing;

@@ -1,9 +1,9 @@
 //! Runs a node until it is interrupted.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use aqueduct_kv::internal::pending_addresses;
 use aqueduct_kv::{KvNode, NodeConfig, NodeError, PeerProblem};
@@ -17,12 +17,10 @@ use super::cli::{CLUSTER, NodeArguments, format_members, parse_members};
 use super::http::respond;
 use crate::allow::{AllowList, Role};
 use crate::cluster::output::{Done, Output};
+use crate::cluster::problems::{warn_of_problems, warn_once};
 use crate::cluster::signal::interrupted;
 use crate::cluster::timing::warn_of_long_paths;
 use crate::http;
-
-/// How often the node looks for problems to report.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type Members = BTreeMap<u64, String>;
 
@@ -79,7 +77,6 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
 
     let mut tasks = JoinSet::new();
     tasks.spawn(print_roles(node.clone(), out));
-    tasks.spawn(print_warnings(node.clone(), join, out));
     for (listener, _) in listeners {
         let node = Arc::downgrade(&node);
         tasks.spawn(http::serve(listener, move |path| respond(path, &node)));
@@ -87,6 +84,8 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
     tokio::select! {
         () = interrupted => {}
         error = node.stopped() => return Err(failed(error).into()),
+        never = warn_of_join(&node, &join, out) => match never {},
+        never = warn_of_problems(&node, out) => match never {},
         never = warn_of_long_paths(&node, &ids, heartbeat, out) => match never {},
     }
     tasks.shutdown().await;
@@ -128,38 +127,22 @@ async fn print_roles(node: Arc<KvNode>, out: Output) {
     }
 }
 
-/// Prints each problem once, when it appears.
-async fn print_warnings(node: Arc<KvNode>, join: Members, out: Output) {
-    let mut said = Vec::new();
-    let mut wait = Duration::ZERO;
-    loop {
-        tokio::time::sleep(wait).await;
-        let (pending, report) = (pending_addresses(&node), node.report());
+/// Warns while `--join` contradicts the members, or the node waits for them.
+async fn warn_of_join(node: &KvNode, join: &Members, out: Output) -> Infallible {
+    let mut is_first = true;
+    let check = || {
+        let (pending, report) = (pending_addresses(node), node.report());
         let mut stored: Members = report.status.nodes.iter().cloned().collect();
         for (id, address) in &mut stored {
             *address = pending.get(id).unwrap_or(address).clone();
         }
-        let mut warnings: Vec<_> = report
-            .problems
-            .iter()
-            .filter(|it| it.is_refused)
-            .map(|it| format!("node {} is {}", it.id, it.text))
-            .collect();
-        let own = report
-            .problems
-            .iter()
-            .filter(|it| it.id == report.status.id);
-        warnings.extend(own.map(|it| format!("this node has a problem: {}", it.text)));
-        if !stored.is_empty() {
-            warnings.extend(contradiction(&join, &stored));
-        } else if !wait.is_zero() {
-            warnings.extend(waiting(report.status.id, &join, &report.problems));
-        }
-        for warning in warnings.iter().filter(|it| !said.contains(*it)) {
-            out.warn(warning);
-        }
-        (said, wait) = (warnings, CHECK_INTERVAL);
-    }
+        let has_waited = !std::mem::take(&mut is_first);
+        Vec::from_iter(match stored.is_empty() {
+            true => waiting(report.status.id, join, &report.problems).filter(|_| has_waited),
+            false => contradiction(join, &stored),
+        })
+    };
+    warn_once(check, out).await
 }
 
 fn contradiction(join: &Members, stored: &Members) -> Option<String> {

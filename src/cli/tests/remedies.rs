@@ -232,3 +232,22 @@ fn a_corrupted_control_node_is_replaced() {
     let found = start("kv get color --eventual --raw", &addresses[0]).finish();
     assert_eq!(found.expect(0, ""), "red");
 }
+
+#[test]
+fn a_control_node_warns_of_an_emptied_peer() {
+    let sandbox = Sandbox::new();
+    let addresses = Vec::from_iter(free_addresses(19_000).take(2).map(|it| it.to_string()));
+    let all = addresses.join(",");
+    let control = |id| {
+        sandbox.start(&format!(
+            "chain control --id {id} --data c{id} --control {all} --insecure"
+        ))
+    };
+    let [first, second] = [1, 2].map(control);
+    let put = format!("kv put color red --nodes {all} --timeout 50 --insecure");
+    sandbox.run(&put).expect(0, "");
+    drop(second);
+    move_away(&sandbox, "c2");
+    let _second = control(2);
+    first.wait_for("node 2 is refused");
+}

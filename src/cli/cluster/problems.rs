@@ -1,0 +1,36 @@
+//! Warns of what the operator of a store or a control plane must repair.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use aqueduct_kv::KvNode;
+
+use super::output::Output;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Warns of each peer that `node` refuses, and of its own problems, such as a disk that hangs.
+pub(crate) async fn warn_of_problems(node: &KvNode, out: Output) -> Infallible {
+    let problems = || {
+        let report = node.report();
+        let problems = report.problems.iter();
+        Vec::from_iter(problems.filter_map(|it| match it.id == report.status.id {
+            true => Some(format!("this node has a problem: {}", it.text)),
+            false => (it.is_refused).then(|| format!("node {} is {}", it.id, it.text)),
+        }))
+    };
+    warn_once(problems, out).await
+}
+
+/// Prints each warning that `check` returns, when it appears.
+pub(crate) async fn warn_once(mut check: impl FnMut() -> Vec<String>, out: Output) -> Infallible {
+    let mut said = Vec::new();
+    loop {
+        let warnings = check();
+        for warning in warnings.iter().filter(|it| !said.contains(*it)) {
+            out.warn(warning);
+        }
+        said = warnings;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
