@@ -234,20 +234,23 @@ fn a_corrupted_control_node_is_replaced() {
 }
 
 #[test]
-fn a_control_node_warns_of_an_emptied_peer() {
+fn a_control_node_warns_of_its_own_problem() {
     let sandbox = Sandbox::new();
-    let addresses = Vec::from_iter(free_addresses(19_000).take(2).map(|it| it.to_string()));
+    let addresses = Vec::from_iter(free_addresses(19_000).take(3).map(|it| it.to_string()));
     let all = addresses.join(",");
     let control = |id| {
         sandbox.start(&format!(
             "chain control --id {id} --data c{id} --control {all} --insecure"
         ))
     };
-    let [first, second] = [1, 2].map(control);
-    let put = format!("kv put color red --nodes {all} --timeout 50 --insecure");
-    sandbox.run(&put).expect(0, "");
-    drop(second);
-    move_away(&sandbox, "c2");
-    let _second = control(2);
-    first.wait_for("node 2 is refused");
+    let kv = |line: &str, nodes: &str| {
+        let command = format!("kv {line} --nodes {nodes} --timeout 50 --insecure");
+        sandbox.run(&command).expect(0, "");
+    };
+    let [_first, _second, third] = [1, 2, 3].map(control);
+    kv("put color red", &all);
+    kv("get color", &addresses[2]);
+    drop(third);
+    kv("change-membership 1,2", &all);
+    control(3).wait_for("this node has a problem: it was removed from the cluster");
 }
