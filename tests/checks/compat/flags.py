@@ -58,6 +58,10 @@ def command_lines(old: str, path: list[str], known: dict[str, list[str]]) -> Ite
         if not placeholder:
             yield from ([*path, flag] for flag in flags)
             continue
+        if placeholder.startswith("[="):
+            joined = (f"{long}={value}" for value in values(description))
+            yield from ([*path, it] for it in (long, *joined) if accepts(old, [*path, it]))
+            continue
         prefix, key = path + (flags[:1] or positional), " ".join(entry.split())
         if key not in known or not flags:
             known[key] = [value for value in values(description) if accepts(old, [*prefix, value])]
