@@ -50,9 +50,15 @@ pub(super) async fn watch<C: NetTypes>(
             sleep(limit.saturating_sub(log.disk_wait()).max(heartbeat)).await;
         }
         let is_outpaced = async {
-            let theirs = quorum_sync_time(shared, log, &monitor).await;
-            let limit = limit + theirs * EXTENSION_FACTOR;
-            poll(heartbeat, || log.disk_wait() >= limit).await;
+            // It asks again and again, because the other disks may recover.
+            loop {
+                let theirs = quorum_sync_time(shared, log, &monitor).await;
+                let limit = limit + theirs * EXTENSION_FACTOR;
+                let passed = poll(heartbeat, || log.disk_wait() >= limit);
+                if timeout(shared.settings.election_max, passed).await.is_ok() {
+                    break;
+                }
+            }
         };
         tokio::select! {
             () = stall_ends() => continue,

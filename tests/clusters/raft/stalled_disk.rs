@@ -45,6 +45,27 @@ fn a_leader_whose_disk_stalls_is_replaced_and_follows_once_it_answers() {
     }
 }
 
+#[test]
+fn a_leader_gives_way_once_the_disk_of_a_follower_has_recovered() {
+    block_on(async {
+        let mut nodes = cluster(3).await;
+        let old = nodes.remove(leader(&nodes).await);
+        let (_stall, follower_stall) = (old.disk.stall(), nodes[0].disk.stall());
+        let early = old.raft.client_write_ff("early".into(), None);
+        early.await.unwrap();
+        sleep(STALL * 2).await;
+        drop(follower_stall);
+        // If the follower's one slow sync still counted, the leader would stay for longer.
+        let giving_way = async {
+            while old.net.has_quorum() && old.raft.is_leader() {
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(STALL * 4, giving_way).await.unwrap();
+        write(&nodes, 2, &mut Vec::new()).await;
+    });
+}
+
 /// The others of a cluster of two are no quorum.
 #[test]
 fn a_leader_stays_unless_a_quorum_of_the_others_has_faster_disks() {
