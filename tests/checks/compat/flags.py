@@ -64,7 +64,10 @@ def command_lines(old: str, path: list[str], known: dict[str, list[str]]) -> Ite
             continue
         prefix, key = path + (flags[:1] or positional), " ".join(entry.split())
         if key not in known or not flags:
-            known[key] = [value for value in values(description) if accepts(old, [*prefix, value])]
+            # The release may parse `1=HOST:PORT` as an address, but cannot connect to it.
+            is_address = placeholder in ("<ADDRESS>", "<ADDRESSES>")
+            tried = [value for value in values(description) if not (is_address and "=" in value)]
+            known[key] = [value for value in tried if accepts(old, [*prefix, value])]
             yield from ([*prefix, value] for value in known[key])
         if not known[key]:
             sys.exit(f"no sample is a valid {placeholder} after {prefix}")
