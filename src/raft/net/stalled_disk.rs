@@ -50,7 +50,7 @@ pub(super) async fn watch<C: NetTypes>(
             sleep(limit.saturating_sub(log.disk_wait()).max(heartbeat)).await;
         }
         let is_outpaced = async {
-            // It asks again and again, because the other disks may recover.
+            // The measurement is repeated, because the other disks may recover.
             loop {
                 let theirs = quorum_sync_time(shared, log, &monitor).await;
                 let limit = limit + theirs * EXTENSION_FACTOR;

@@ -17,7 +17,7 @@ use super::site::{Origin, Site};
 use super::steps::{Founding, Original, shuffled};
 
 /// How long the operator waits for a leader before a recovery, and for a new node to catch up.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many times as long it waits for a new node while it sees no fault, because the host may be busy.
 const CATCH_UP_WAITS: usize = 6;
 /// The time between two commands, in which the other nodes can restart and elect a leader.
@@ -214,7 +214,7 @@ impl<Q: Quorum> Operator for QuorumOperator<Q> {
         }
         let Some(voters) = voters(site) else {
             let since = self.leaderless_since.get_or_insert_with(Instant::now);
-            if since.elapsed() > PATIENCE && site.may_lose_data {
+            if since.elapsed() > WAIT_TIMEOUT && site.may_lose_data {
                 self.leaderless_since = None;
                 self.on_no_leader(site).await;
             }
@@ -274,10 +274,10 @@ impl<Q: Quorum> QuorumOperator<Q> {
         site.start_afresh(id).await;
         site.start(id);
         let mark = leader(site).map_or(1, |it| site.status(it).mark.max(1));
-        let mut patience = 0..CATCH_UP_WAITS;
+        let mut waits = 0..CATCH_UP_WAITS;
         while (until(|| (site.status(id).mark >= mark).then_some(())).await).is_none() {
             let is_hopeless = site.faults.latest().is_some() || site.advice(id).is_some();
-            if is_hopeless || leader(site).is_none() || patience.next().is_none() {
+            if is_hopeless || leader(site).is_none() || waits.next().is_none() {
                 return Err("it does not catch up".into());
             }
         }
@@ -368,5 +368,5 @@ async fn until<T>(found: impl Fn() -> Option<T>) -> Option<T> {
             }
         }
     };
-    timeout(PATIENCE, waiting).await.ok()
+    timeout(WAIT_TIMEOUT, waiting).await.ok()
 }
