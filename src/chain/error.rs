@@ -74,25 +74,22 @@ pub enum NodeError {
     /// A task of the node panicked, for example in the state machine.
     #[error("the node has panicked: {0}")]
     Panicked(String),
-    /// The writes have given another state than they did before, or than they gave the head. The
-    /// directory is left as it is. See [changing `apply`](crate::StateMachine#changing-apply).
+    /// The writes have given another state than they did in the replica's last run, so it did not
+    /// start. The directory is left as it is. See [changing `apply`](crate::StateMachine#changing-apply).
     #[error(
-        "the state after write {index} differs from that of {}, so `apply` or a type has changed, \
-         `apply` is not deterministic, or `query` changes the state. {}. A chain has no `Upgrade`, so give \
-         a new rule a new command. \
-         If this replica still does not start, give it a new directory. If no replica is left, start \
-         one with `accept_loss` set to the value that it then reports (here {loss})",
-        if *.is_with_head { "the head" } else { "this replica's earlier run" },
-        if *.is_with_head { "Run the head's program here" } else { "Run the program that it ran before" }
+        "the state after write {index} differs from that of this replica's last run. If `apply` has \
+         changed, run the old program, and give the new rule a new command. If the program only writes \
+         the same values differently, or `apply` is not deterministic, set `accept_loss` to {loss}. The \
+         replica then takes the chain's state, or keeps the new one if it restarts the chain"
     )]
     #[non_exhaustive]
     OtherState {
         /// The write after which the states differ. The cause may be an earlier one.
         index: u64,
-        /// Whether the other state is the head's.
+        /// It is false, because a replica whose state differs from the head's keeps running.
         is_with_head: bool,
         /// The value for [`NodeConfig::accept_loss`](crate::NodeConfig::accept_loss) with which the
-        /// replica starts from the state that its program builds.
+        /// replica starts.
         loss: Loss,
     },
 }

@@ -74,8 +74,9 @@ use crate::wire::NodeStatus;
 /// The state is held in memory. A replica does not start on data that it would misread, as
 /// [`StateMachine`] describes. If its types differ in that way from a member's, it stops with
 /// [`NodeError::Incompatible`] before it joins. A client's calls fail if a replica would misread
-/// them. A replica stops with [`NodeError::OtherState`] if its `apply` gives another state than it
-/// did before, or than the head's.
+/// them. A replica does not start if its `apply` gives another state than it did before; see
+/// [`NodeError::OtherState`]. If its state differs from its predecessor's, it leaves the chain, and
+/// joins again with a copy of the tail's.
 ///
 /// A snapshot of your own type is read back before it replaces the log, which takes memory for a
 /// second copy of the state. If it is unreadable, the replica stops and keeps its log. `Store`
@@ -138,7 +139,7 @@ impl<S: StateMachine> ChainNode<S> {
         let (mut storage, contents) = opening.await?;
         let retained = disk::retained_bytes(&config, &storage);
         let (state, committed) = (contents.state, contents.committed);
-        let auditor = audit::open::<S>(&storage, &schema)?;
+        let auditor = audit::open::<S>(&config, &storage, &schema, state.index())?;
         let restoring = move || {
             Ok(Replica::restore(
                 state,
@@ -150,7 +151,7 @@ impl<S: StateMachine> ChainNode<S> {
         };
         let replica = blocking(restoring).await?;
         let mut replica = replica.map_err(|error| storage.damaged_log(error))?;
-        audit::check_replay(&mut replica, &mut storage, (config.id, config.accept_loss)).await?;
+        audit::check_replay(&mut replica, &mut storage, &config).await?;
         storage.save_schema().await?;
         let listener = endpoint.listen()?;
         let weak_listener = listener.downgrade();

@@ -442,7 +442,7 @@ impl<S: StateMachine> Replica<S> {
     pub fn install(&mut self, epoch: u64, state: State<S>) {
         let index = state.index();
         (self.state, self.log) = (state, Log::after(index));
-        self.auditor.restart(index);
+        self.auditor.on_installed(&self.state);
         (self.persisting, self.durable, self.upstream) = (index, index, index);
         self.is_synced = epoch == self.epoch && self.role == Role::Joining;
         (self.caught_up_at, self.promised, self.recorded.own) = (index, 0, index);
@@ -487,7 +487,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn check_serving(&self, now: Time, has_role: bool) -> Result<(), Rejection> {
-        if !has_role || self.mismatch().is_some() {
+        if !has_role || self.doubt().is_some() {
             Err(Rejection::Role(self.role))
         } else if !self.has_lease(now) {
             Err(Rejection::NoLease)

@@ -208,14 +208,14 @@ impl Storage {
         Ok(self.log()?.save_schema(schema).await?)
     }
 
-    /// Returns the encoded checksums of the state that the log had when it was opened.
-    pub(crate) fn checksums(&self) -> Option<Bytes> {
-        self.log.as_ref()?.checksums()
+    /// Returns the encoded checksum of the state that the log had when it was opened.
+    pub(crate) fn checksum(&self) -> Option<Bytes> {
+        self.log.as_ref()?.checksum()
     }
 
-    pub(crate) async fn save_checksums(&mut self, new: Option<Unsaved>) -> Result<(), NodeError> {
-        if let Some(checksums) = new {
-            self.log()?.save_checksums(checksums).await?;
+    pub(crate) async fn save_checksum(&mut self, new: Option<Unsaved>) -> Result<(), NodeError> {
+        if let Some(checksum) = new {
+            self.log()?.save_checksum(checksum).await?;
         }
         Ok(())
     }
@@ -262,10 +262,14 @@ impl Storage {
         self.append_record(stamp, self.last, Vec::new()).await
     }
 
-    /// Gives a directory without writes to a new chain. No checkpoint may be in progress.
-    pub(crate) async fn create<S: StateMachine>(&mut self, stamp: Stamp) -> Result<(), NodeError> {
+    /// Gives a directory without writes to a new chain, which begins with `state`. No checkpoint may be in progress.
+    pub(crate) async fn create<S: StateMachine>(
+        &mut self,
+        stamp: Stamp,
+        state: State<S>,
+    ) -> Result<(), NodeError> {
         self.stamp = stamp;
-        (_, self.snapshot_bytes) = blocking(self.checkpoint(State::<S>::default())).await?;
+        (_, self.snapshot_bytes) = blocking(self.checkpoint(state)).await?;
         self.restamp(stamp).await
     }
 

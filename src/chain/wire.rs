@@ -26,8 +26,8 @@ pub(crate) const LINK: u16 = 6;
 pub(crate) const REACH: u16 = 7;
 /// Takes `()` and returns the replica's `Interface`.
 pub(crate) const INTERFACE: u16 = 8;
-/// Takes an epoch and returns the checksums of the replica's state.
-pub(crate) const CHECKSUMS: u16 = 9;
+/// Takes an epoch and returns the `Report` of the replica's checksums, if it takes any.
+pub(crate) const CHECKSUMS: u16 = 10;
 
 /// The version of these messages. It lies outside the range of versions that Raft uses.
 const WIRE_VERSION: u16 = 0x4301;
@@ -53,7 +53,8 @@ pub struct NodeStatus {
     pub committed: u64,
     /// Whether it is a member with a valid lease.
     pub is_serving: bool,
-    /// What keeps it from serving or from committing writes, if that is known.
+    /// What keeps it from serving or from committing writes, if that is known. Otherwise it says so if its
+    /// state has differed from its predecessor's in the last ten minutes.
     pub problem: Option<String>,
 }
 

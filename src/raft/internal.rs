@@ -22,7 +22,10 @@ pub use crate::local::{
     BasicTypes, CLOSE_TIMEOUT, Closing, Failure, Leadership, LocalConfig, LocalNode, MemberState,
     Members, Problem, Proposal, SnapshotInterval, StartError, Term, Unserved,
 };
-pub use crate::machine::audit::{Audit, Checksum, Digest, Mismatch, Unsaved};
+pub use crate::machine::Machine;
+pub use crate::machine::audit::{
+    AUDIT_TICK, Audit, Checked, Checksum, Clock, Digest, Report, Sample, Sampler, Unsaved,
+};
 pub use crate::machine::schema::{InUse, Schema};
 pub use crate::machine::sessions::{ClientSession, Lookup, Sessions, Ticket};
 pub use crate::monitor::{Monitor, since_quorum};

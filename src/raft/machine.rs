@@ -9,7 +9,8 @@ mod upgrade;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::encoded::{Machine, Response, Versions};
+pub use self::encoded::Machine;
+pub(crate) use self::encoded::{Response, Versions};
 pub use self::upgrade::{Previous, Upgrade};
 
 /// The largest encoded command.
@@ -19,7 +20,7 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
 ///
 /// The state and the commands are stored with postcard, and a later version of the program is refused
 /// if it would misread them. Each message may take up to 4 MiB. `clone` runs under the replica's lock
-/// whenever a snapshot is taken, so it should be cheap. The clone must not see later commands.
+/// for each snapshot and checksum, so it should be cheap. The clone must not see later commands.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_raft as raft; }
@@ -77,20 +78,10 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
 /// A restart applies the latest commands again, so a changed `apply` would rewrite history. Give a
 /// new rule a new command or an [`Upgrade`] instead.
 ///
-/// To notice a mistake, each node takes a checksum of its state about once a second, when it becomes
-/// idle, and when it shuts down. It stops with `NodeError::OtherState` if its replay gives another
-/// state than before, or if its state differs from the leader's. That also reveals an `apply` that is
-/// not deterministic, and a changed type that the shapes do not show.
-///
-/// The leader's state counts, because clients have seen its responses. If the leader alone has the
-/// changed program, the other members therefore stop, and start again with that program. To return to
-/// the old one instead, [recover](crate::RaftNode::recover) from a member that ran it.
-///
-/// Checksums take at most 1% of a node's time, so those of a large state are rarer. Until the next
-/// one, a node may serve a state that differs, and the replay after a crash is checked only up to the
-/// last one. A checksum visits about 8 million values, and of a longer collection only its length. It
-/// ignores the order within collections and text, and the text in a value of the type `Response`.
-/// Checksums are not compared across a change of the state's structure, such as a new variant.
+/// To notice a mistake, the nodes compare checksums of their states. A node whose state differs from
+/// the leader's takes a copy of that, and reports a problem. A node whose replay gives another state
+/// than its last run had does not start, and fails with `NodeError::OtherState`. That also reveals a
+/// changed type that the shapes do not show. `docs/RAFT.md` says what is detected, and how soon.
 ///
 /// # Depth of values
 ///

@@ -9,7 +9,8 @@
 //! 1. No successful answer contradicts an acknowledged write, unless the operator has accepted its
 //!    loss. A restore accepts the loss of the writes after the backup. A recovery accepts the loss of
 //!    writes whose directories were all destroyed.
-//! 2. The advice makes all nodes working members again, which have all other writes.
+//! 2. The advice makes all nodes working members again, which have all other writes. They also agree
+//!    on the state, although the `apply` of the `RaftNode` differs between them now and then.
 //! 3. In a trouble, a write succeeds [in time](interruption::WRITE_TIMEOUT) while a majority of the voters
 //!    runs, is connected and has working disks. A chain needs its control plane, one such member, and
 //!    no member with a slow disk.

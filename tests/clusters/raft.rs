@@ -20,6 +20,7 @@ mod readmission;
 mod replicated;
 mod slow;
 mod snapshots;
+pub(crate) mod spelling;
 mod stalled_disk;
 mod store;
 mod stored;

@@ -5,17 +5,18 @@ mod join;
 use std::future::ready;
 use std::sync::Arc;
 
-use aqueduct_raft::internal::Unsaved;
+use aqueduct_raft::internal::{Audit, Sampler};
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
 
+use super::audit::take_checksum;
 use super::config::NodeConfig;
 use super::shared::{Job, Shared};
 use crate::error::NodeError;
 use crate::machine::StateMachine;
-use crate::membership::Stamp;
-use crate::replica::{BACKLOG_BYTES, Replica};
-use crate::storage::Storage;
+use crate::membership::{Role, Stamp};
+use crate::replica::BACKLOG_BYTES;
+use crate::storage::{Storage, blocking};
 
 type Checkpointed = Result<(u64, u64), NodeError>;
 
@@ -91,16 +92,29 @@ impl<S: StateMachine> Disk<S> {
             self.storage.steps().add();
         }
         self.store_mark().await?;
-        self.save_checksums(Replica::seal_audit).await
+        // With a last checksum, the next start checks its whole replay.
+        take_checksum(&self.shared, Sampler::finish).await?;
+        self.save_checksum(true).await
     }
 
-    async fn save_checksums(
-        &mut self,
-        take: fn(&mut Replica<S>) -> Option<Unsaved>,
-    ) -> Result<(), NodeError> {
-        let new =
-            (self.shared).with(|core| (!core.has_panicked).then(|| take(&mut core.replica))?);
-        self.storage.save_checksums(new).await
+    async fn save_checksum(&mut self, is_last: bool) -> Result<(), NodeError> {
+        let unsaved = (self.shared).with(|core| core.replica.audit_mut()?.unsaved(is_last));
+        self.storage.save_checksum(unsaved).await
+    }
+
+    /// Ends the doubt of the only member. It stores its state, because a replay might give yet another.
+    async fn keep_state(&mut self) -> Result<(), NodeError> {
+        let state = self.shared.with(|core| {
+            let is_kept = core.replica.doubt().is_some() && core.replica.role() == Role::Sole;
+            is_kept.then(|| core.replica.state().clone())
+        });
+        if let Some(state) = state {
+            self.finish_checkpoint().await?;
+            let checkpointed = blocking(self.storage.checkpoint(state)).await;
+            self.on_checkpoint(Ok(checkpointed)).await?;
+            (self.shared).with(|core| core.replica.audit_mut().map(Audit::on_kept));
+        }
+        Ok(())
     }
 
     async fn append(&mut self) -> Result<(), NodeError> {
@@ -170,7 +184,8 @@ impl<S: StateMachine> Disk<S> {
                 let _ = done.send(self.join(stamp, &offer).await?);
             }
             Job::Audit(done) => {
-                self.save_checksums(Replica::tick_audit).await?;
+                self.keep_state().await?;
+                self.save_checksum(false).await?;
                 let _ = done.send(());
             }
             Job::Chunk { bytes, is_first } => self.storage.receive(bytes, is_first).await?,
@@ -192,7 +207,8 @@ impl<S: StateMachine> Disk<S> {
             Err(NodeError::Unregistered)
         } else {
             self.finish_checkpoint().await?;
-            self.storage.create::<S>(stamp).await
+            let state = self.shared.with(|core| core.replica.state().clone());
+            self.storage.create(stamp, state).await
         }
     }
 }

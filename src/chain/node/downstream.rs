@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aqueduct_raft::internal::Machine;
 use aqueduct_rpc::msg::tokio::BodyWriter;
 use aqueduct_rpc::msg::{CallOptions, Class};
 use bytes::Bytes;
@@ -149,10 +150,15 @@ impl<S: StateMachine> Downstream<'_, S> {
         writer: &mut BodyWriter,
     ) -> Result<(), LinkError> {
         let (chain, (chunks, mut queue)) = (self.chain.id, mpsc::channel(2));
+        let (index, is_audited) = (state.index(), self.shared.lock().replica.audit().is_some());
         let encoding = move || {
             // The joiner refuses what it cannot decode, but could misread a state that omits a field.
             fingerprint(&state).inspect_err(|error| tracing::error!(%error))?;
-            Snapshot { chain, state }.write(Chunks(chunks))
+            let (snapshot, mut chunks) = (Snapshot { chain, state }, Chunks(chunks));
+            snapshot.write(&mut chunks)?;
+            // The link sends heartbeats until `chunks` is dropped.
+            let machine = Box::new(snapshot.state.into_machine());
+            Ok::<_, io::Error>(is_audited.then(|| machine.digest()).flatten())
         };
         let encoding = tokio::task::spawn_blocking(encoding);
         loop {
@@ -163,7 +169,9 @@ impl<S: StateMachine> Downstream<'_, S> {
             };
             writer.send(frame(&next)).await?;
         }
-        encoding.await??;
+        if let Some(digest) = encoding.await?? {
+            self.with(|replica| replica.audit_mut().map(|it| it.on_sent((index, digest))))?;
+        }
         Ok(writer.send(frame(&Frame::Install)).await?)
     }
 }

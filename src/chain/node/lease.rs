@@ -274,7 +274,9 @@ impl<S: StateMachine> Participant<'_, S> {
             return true;
         };
         let watchdog = shared.lock().watchdog.clone();
-        if !watchdog.may_join(shared.now()) {
+        let is_pausing = (shared.lock().replica.audit())
+            .is_some_and(|it| it.doubt().is_some() && !it.may_copy());
+        if is_pausing || !watchdog.may_join(shared.now()) {
             return false;
         } else if watchdog.has_failed() && !progress::is_reached_by(shared, tail, me).await {
             let text = format!(

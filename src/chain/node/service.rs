@@ -135,7 +135,7 @@ impl<S: StateMachine> ReplicaService<S> {
             INTERFACE => respond(&Ok(&self.interface)),
             CHECKSUMS => {
                 let epoch = request(body).await?;
-                respond(&epoch.and_then(|it| self.shared.lock().replica.checksums(it)))
+                respond(&epoch.and_then(|it| self.shared.lock().replica.report(it)))
             }
             _ => Err(Status::refused(code::UNKNOWN_METHOD, "unknown method")),
         }
@@ -182,7 +182,7 @@ impl<S: StateMachine> ReplicaService<S> {
             Some(()) = self.query_version() => {}
         }
         let core = shared.lock();
-        match core.has_panicked || core.replica.mismatch().is_some() {
+        match core.has_panicked || core.replica.doubt().is_some() {
             true => Err(Rejection::Role(core.replica.role())),
             false => Ok(core.replica.state().machine().query(query)),
         }

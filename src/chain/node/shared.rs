@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
+use aqueduct_raft::internal::Audit;
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -80,7 +81,7 @@ pub(super) enum Job {
     Claim(Stamp, oneshot::Sender<()>),
     /// Prepares a joiner for the tail's writes. The result is the value for `Upward::Start`.
     Join(Stamp, Offer, oneshot::Sender<Option<u64>>),
-    /// Stores the new checksums of the state.
+    /// Stores the latest checksum of the state, and ends the doubt of the only member.
     Audit(oneshot::Sender<()>),
     /// Stores a part of a snapshot.
     Chunk { bytes: Bytes, is_first: bool },
@@ -100,7 +101,8 @@ impl<S: StateMachine> Core<S> {
     }
 
     fn is_serving(&self, now: Time) -> bool {
-        self.replica.role().is_member() && self.replica.has_lease(now)
+        let replica = &self.replica;
+        replica.role().is_member() && replica.has_lease(now) && replica.doubt().is_none()
     }
 
     /// Returns the most urgent problem, and its description.
@@ -117,7 +119,12 @@ impl<S: StateMachine> Core<S> {
             .map(|it| (Problem::Fault(it), it.to_string()));
         let left = || Some((Problem::Left, self.failure.clone()?));
         let known = self.problem.clone().or_else(left);
-        lapsed.or(fault).or(known.filter(|_| !self.is_serving(now)))
+        let differed = self.replica.audit().and_then(Audit::problem);
+        let differed = differed.map(|index| (Problem::OtherState, Audit::describe(index)));
+        lapsed
+            .or(fault)
+            .or(known.filter(|_| !self.is_serving(now)))
+            .or(differed)
     }
 
     /// Returns all that [`Shared::until`] can wait for.

@@ -1,10 +1,9 @@
 //! Connects a replica to an [`Audit`], which notices that its writes give another state than before,
-//! or than they gave the head.
+//! or than they gave its predecessor.
 
 use std::hash::{Hash, Hasher};
 
-use aqueduct_proto::time::Time;
-use aqueduct_raft::internal::{Audit, Checksum, Digest, Mismatch, Unsaved};
+use aqueduct_raft::internal::{Audit, Checked, Machine, Report, Sample, Sampler};
 
 use super::{Rejection, Replica};
 use crate::machine::{State, StateMachine};
@@ -13,17 +12,9 @@ use crate::machine::{State, StateMachine};
 #[derive(Clone, Default, Debug)]
 pub struct Auditor {
     /// It is `None` if the state machine needs no audit.
-    active: Option<Active>,
-    /// Once there is one, the checksums no longer change.
-    mismatch: Option<Mismatch>,
-}
-
-#[derive(Clone, Debug)]
-struct Active {
-    audit: Audit,
-    layout: u64,
-    /// It only decides how often a checksum is taken.
-    clock: fn() -> Time,
+    active: Option<(Audit, Sampler)>,
+    /// The write after which the replay gave another state than the last run.
+    wrong_replay: Option<u64>,
 }
 
 /// Checksums do not influence the protocol, so a model need not tell them apart.
@@ -32,95 +23,102 @@ impl Hash for Auditor {
 }
 
 impl Auditor {
-    pub(crate) fn new(audit: Audit, layout: u64, clock: fn() -> Time) -> Self {
-        let active = Some(Active {
-            audit,
-            layout,
-            clock,
-        });
-        let mismatch = None;
-        Auditor { active, mismatch }
-    }
-
-    /// `committed` is the last write that is known to stay in the log.
-    pub(super) fn on_loaded<S: StateMachine>(&mut self, state: &State<S>, committed: u64) {
-        self.check(|it| {
-            it.audit.forget_after(committed);
-            it.audit.on_loaded(state.index(), digest(state, it.layout))
-        });
-    }
-
-    pub(super) fn on_applied<S: StateMachine>(&mut self, state: &State<S>) {
-        self.check(|it| (it.audit).on_applied(state.index(), it.clock, digest(state, it.layout)));
-    }
-
-    /// Takes the state at this index as it is.
-    pub(super) fn restart(&mut self, index: u64) {
-        self.mismatch = None;
-        if let Some(Active { audit, .. }) = &mut self.active {
-            *audit = Audit::default();
-            audit.forget_after(0);
-            audit.on_installed(index);
+    pub(crate) fn new(audit: Audit, sampler: Sampler) -> Self {
+        let (active, wrong_replay) = (Some((audit, sampler)), None);
+        Auditor {
+            active,
+            wrong_replay,
         }
     }
 
-    fn check<T>(&mut self, step: impl FnOnce(&mut Active) -> Result<T, Mismatch>) -> Option<T> {
-        let active = self.active.as_mut().filter(|_| self.mismatch.is_none())?;
-        step(active).map_err(|it| self.mismatch = Some(it)).ok()
+    /// Compares a replayed state with the last run's, if that took a checksum of it.
+    pub(super) fn on_replayed<S: StateMachine>(&mut self, state: &State<S>) {
+        if let Some((audit, _)) = &mut self.active
+            && audit.earlier_index() == Some(state.index())
+            && !audit.check_replay(state.machine())
+        {
+            self.wrong_replay = Some(state.index());
+        }
     }
 
-    fn audit(&self) -> Option<&Audit> {
-        self.active.as_ref().map(|it| &it.audit)
+    /// Times a clone of the restored state, before a slow one can cost the replica its lease.
+    pub(super) fn on_restored<S: StateMachine>(&mut self, state: &State<S>) {
+        if let Some((_, sampler)) = &mut self.active
+            && state.index() > 0
+        {
+            sampler.keep(state.index(), state.machine());
+        }
     }
-}
 
-fn digest<S: StateMachine>(state: &State<S>, layout: u64) -> impl FnOnce() -> Option<Digest> {
-    move || Digest::of::<S::Response>(state.machine(), layout)
+    pub(super) fn on_applied<S: StateMachine>(&mut self, state: &State<S>) {
+        if let Some((_, sampler)) = &mut self.active {
+            sampler.on_applied(state.index(), state.machine());
+        }
+    }
+
+    /// An empty state only makes room for the tail's.
+    pub(super) fn on_installed<S: StateMachine>(&mut self, state: &State<S>) {
+        if let Some((audit, sampler)) = &mut self.active {
+            sampler.on_replaced(state.index());
+            if state.index() > 0 {
+                audit.on_copied(state.index());
+                sampler.keep(state.index(), state.machine());
+            }
+        }
+    }
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Returns why the state is wrong, if it is. Such a replica serves no request.
-    pub(crate) fn mismatch(&self) -> Option<Mismatch> {
-        self.auditor.mismatch
+    /// Returns the audit, unless the state machine needs none.
+    pub(crate) fn audit(&self) -> Option<&Audit> {
+        self.auditor.active.as_ref().map(|it| &it.0)
     }
 
-    /// Forgets all checksums, so that the state counts as right.
-    pub(crate) fn accept_state(&mut self) {
-        self.auditor.restart(self.committed());
+    pub(crate) fn audit_mut(&mut self) -> Option<&mut Audit> {
+        self.auditor.active.as_mut().map(|it| &mut it.0)
     }
 
-    /// Takes a checksum if the replica is idle, and returns what to store. Call it once a second.
-    pub(crate) fn tick_audit(&mut self) -> Option<Unsaved> {
-        let state = &self.state;
-        let tick =
-            |it: &mut Active| (it.audit).on_tick(state.index(), it.clock, digest(state, it.layout));
-        self.auditor.check(tick)?
+    /// Returns the write after which the state differed, while the replica must serve no request.
+    pub(crate) fn doubt(&self) -> Option<u64> {
+        self.audit()?.doubt()
     }
 
-    /// Takes a checksum, so that the next start checks its whole replay, and returns what to store.
-    pub(crate) fn seal_audit(&mut self) -> Option<Unsaved> {
-        let state = &self.state;
-        (self.auditor)
-            .check(|it| (it.audit).take_once(state.index(), it.clock, digest(state, it.layout)));
-        self.auditor.active.as_mut()?.audit.unsaved(true)
+    pub(crate) fn wrong_replay(&self) -> Option<u64> {
+        self.auditor.wrong_replay
     }
 
-    /// Returns whether this member has a checksum that the head has yet to confirm.
-    pub(crate) fn wants_comparison(&self) -> bool {
-        let is_compared = self.role.is_member() && !self.role.is_head();
-        is_compared && self.auditor.audit().is_some_and(Audit::wants_comparison)
+    /// Returns the sample of the state that `take` chooses.
+    pub(crate) fn sample(
+        &mut self,
+        take: fn(&mut Sampler, u64, &dyn Machine) -> Option<Sample>,
+    ) -> Option<Sample> {
+        let (audit, sampler) = self.auditor.active.as_mut()?;
+        let is_trusted = audit.doubt().is_none();
+        is_trusted.then(|| take(sampler, self.state.index(), self.state.machine()))?
     }
 
-    /// Returns the checksums, for a member of this epoch. Only those share its writes for certain.
-    pub(crate) fn checksums(&self, epoch: u64) -> Result<Vec<Checksum>, Rejection> {
+    pub(crate) fn on_checked(&mut self, checked: Checked) {
+        if let Some((audit, sampler)) = &mut self.auditor.active
+            && let Some(checksum) = sampler.on_checked(checked)
+        {
+            audit.record(checksum);
+        }
+    }
+
+    /// Returns the checksums, for a replica of this epoch. Only those share its writes for certain.
+    pub(crate) fn report(&self, epoch: u64) -> Result<Option<Report>, Rejection> {
         self.check_epoch(epoch)?;
-        Ok(self.auditor.audit().map_or(Vec::new(), Audit::checksums))
+        Ok(self.audit().map(|it| it.report(self.role.is_head())))
     }
 
-    /// Compares the checksums that the head had in `epoch`.
-    pub(crate) fn compare(&mut self, epoch: u64, mut head: Vec<Checksum>) {
-        let committed = self.committed();
-        head.retain(|(index, _)| *index <= committed && epoch == self.epoch);
-        self.auditor.check(|it| it.audit.compare(&head, committed));
+    /// Compares the report that the predecessor, whose ID is `peer`, gave in `epoch`.
+    pub(crate) fn compare(&mut self, epoch: u64, peer: u64, report: &Report) {
+        // Until a joiner is synced, its writes may differ from the tail's.
+        if epoch == self.epoch
+            && self.has_predecessor()
+            && let Some(audit) = self.audit_mut()
+        {
+            audit.compare(peer, report);
+        }
     }
 }

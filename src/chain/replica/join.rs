@@ -43,15 +43,17 @@ impl<S: StateMachine> Replica<S> {
         retained_bytes: u64,
         mut auditor: Auditor,
     ) -> Result<Self, Rejection> {
-        auditor.on_loaded(&state, committed);
+        auditor.on_replayed(&state);
         let mut replica = Replica::new(state, Vec::new())?;
-        replica.auditor = auditor;
         replica.retain(retained_bytes);
         for write in writes {
             replica.push(write)?;
             replica.commit(committed.min(replica.last()));
             replica.advance();
+            auditor.on_replayed(&replica.state);
         }
+        auditor.on_restored(&replica.state);
+        replica.auditor = auditor;
         (replica.persisting, replica.durable) = (replica.last(), replica.last());
         Ok(replica)
     }

@@ -48,7 +48,10 @@ async fn install(storage: &mut Storage, stamp: Stamp, index: u64) {
 /// Stores a snapshot at index 3, and a log that has writes 3 to 6.
 async fn create(directory: &Path) -> Storage {
     let (mut storage, _) = open(directory).await.unwrap();
-    storage.create::<Store>(STAMP).await.unwrap();
+    storage
+        .create(STAMP, State::<Store>::default())
+        .await
+        .unwrap();
     for nonces in [1..=2, 3..=4, 5..=6] {
         storage.append(writes(nonces), mark(0)).await.unwrap();
     }

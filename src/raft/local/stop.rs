@@ -62,8 +62,13 @@ impl<C: BasicTypes> LocalNode<C> {
     /// # Cancel safety
     /// An election that has started continues.
     pub async fn hand_over(&self) -> Option<u64> {
+        self.hand_over_to(|_| true).await
+    }
+
+    /// Like [`LocalNode::hand_over`], to a voter for which `may_lead` holds.
+    pub(crate) async fn hand_over_to(&self, may_lead: impl Fn(&u64) -> bool + Sync) -> Option<u64> {
         let _transfer = Transfer::begin(&self.transfers);
-        self.net.hand_over(&self.raft).await
+        self.net.hand_over_to(&self.raft, &may_lead).await
     }
 
     /// Waits for the end of a transfer of the leadership, and fails unless this node leads.

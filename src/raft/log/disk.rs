@@ -30,7 +30,7 @@ pub(super) const CLUSTER: &str = "cluster";
 pub(super) const FORMAT: &str = "format";
 pub(super) const SERIAL: &str = "serial";
 pub(super) const LEDGER: &str = "ledger";
-pub(super) const CHECKSUMS: &str = "checksums";
+pub(super) const CHECKSUM: &str = "checksum";
 pub(super) const REFUSAL: &str = "refusal";
 pub(super) const SCHEMA: &str = "schema";
 

@@ -46,8 +46,8 @@ pub(super) struct Contents<C: StandardTypes> {
     pub(super) refusal: Option<Refusal>,
     /// The encoded types of the application, if it has recorded them.
     pub(super) schema: Option<bytes::Bytes>,
-    /// The encoded checksums of the application's state, as of when the file was opened.
-    pub(super) checksums: Option<bytes::Bytes>,
+    /// The encoded checksum of the application's state, as of when the file was opened.
+    pub(super) checksum: Option<bytes::Bytes>,
     /// Where the log ended when the file was opened.
     pub(super) opened_at: LogPosition,
 }
@@ -205,7 +205,7 @@ pub(super) fn read<C: StandardTypes>(
         ledger: versioned(db, LEDGER, LEDGER_VERSION)?,
         refusal: versioned(db, disk::REFUSAL, REFUSAL_VERSION)?,
         schema: record(db, disk::SCHEMA)?,
-        checksums: record(db, disk::CHECKSUMS)?,
+        checksum: record(db, disk::CHECKSUM)?,
         opened_at: LogPosition::default(),
     };
     contents.opened_at = contents.end();

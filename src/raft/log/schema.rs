@@ -1,11 +1,11 @@
-//! The records of the application's types and of its state's checksums, which a log keeps for its owner.
+//! The records of the application's types and of its state's checksum, which a log keeps for its owner.
 
 use std::io;
 
 use bytes::Bytes;
 
 use super::RedbLog;
-use super::disk::{CHECKSUMS, SCHEMA, Write};
+use super::disk::{CHECKSUM, SCHEMA, Write};
 use super::seal::seal;
 use crate::machine::audit::Unsaved;
 use crate::types::StandardTypes;
@@ -41,13 +41,13 @@ impl<C: StandardTypes> RedbLog<C> {
         saving.await
     }
 
-    /// Returns the encoded checksums that were stored when the log was opened.
+    /// Returns the encoded checksum that was stored when the log was opened.
     #[doc(hidden)]
-    pub fn checksums(&self) -> Option<Bytes> {
-        self.lock().contents.checksums.clone()
+    pub fn checksum(&self) -> Option<Bytes> {
+        self.lock().contents.checksum.clone()
     }
 
-    /// Stores checksums behind all earlier writes.
+    /// Stores a checksum behind all earlier writes.
     ///
     /// # Errors
     /// If the log cannot be written.
@@ -55,12 +55,12 @@ impl<C: StandardTypes> RedbLog<C> {
     /// # Cancel safety
     /// A write that has started still completes.
     #[doc(hidden)]
-    pub async fn save_checksums(&self, checksums: Unsaved) -> io::Result<()> {
+    pub async fn save_checksum(&self, checksum: Unsaved) -> io::Result<()> {
         let saving = self.write(|_| {
             Ok(Write::Meta {
-                name: CHECKSUMS,
-                sealed: seal(&checksums.encoded)?,
-                durable: checksums.needs_sync,
+                name: CHECKSUM,
+                sealed: seal(&checksum.encoded)?,
+                durable: checksum.needs_sync,
             })
         });
         saving.await

@@ -1,13 +1,18 @@
-//! [`Audit`]: notices when a log gives another state than it gave before, or than it gave the leader.
+//! [`Audit`]: notices when a log gives another state than it gave before, or than it gave another member.
 //!
 //! Replication assumes that a log has one outcome. A changed `apply`, or one that reads a clock, breaks
-//! that. Each node therefore takes checksums of its state at some entries, and stores the latest. It
-//! compares them when it replays its log, and with those of its leader.
+//! that. Each node therefore takes checksums of its state at some entries, and compares them with
+//! those of its leader or predecessor. It also stores the latest, and compares it with its next replay.
+//!
+//! No hash can know which values a program regards as equal, so a mismatch only puts the state *in
+//! doubt*. Such a state answers nothing until a copy of the other member's has replaced it. If that
+//! copy still has another checksum, the two hosts only write equal values differently.
 
 mod digest;
-mod pace;
+mod sampler;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 use aqueduct_rpc::msg::{Codec, Postcard};
@@ -15,256 +20,319 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::digest::Digest;
-pub(crate) use self::digest::mix;
-use self::pace::Pace;
+pub use self::sampler::{Checked, Sample, Sampler};
+use super::Machine;
 
-/// The format version that precedes stored checksums.
-const FORMAT: u8 = 1;
-/// The most checksums that a node keeps, stores or takes from its leader.
+/// How often a node checks a sample, stores its checksum, and asks for the other member's.
+pub const AUDIT_TICK: Duration = Duration::from_millis(500);
+/// The format version that precedes the stored record.
+const FORMAT: u8 = 2;
+/// The most checksums that a node keeps, or takes from another member.
 const CHECKSUMS_MAX: usize = 16;
+/// The most processes that a node remembers not to compare with.
+const INCOMPARABLE_MAX: usize = 256;
+/// How long a difference is still reported after it has ended.
+const REPORTED_FOR: Duration = Duration::from_mins(10);
+/// How often a replayed state is hashed again before it counts as wrong. Text that lists two entries
+/// of a `HashMap` has the same order each time in one case of a million.
+const REPLAY_TRIES: usize = 20;
 
-/// The digest of the state after an entry. Its encoding is sent.
+/// The digest of the state after an entry. Its encoding is stored and sent.
 pub type Checksum = (u64, Digest);
+/// A monotonic clock.
+pub type Clock = fn() -> Time;
 
-/// Who has found a digest. Its encoding is stored.
+/// What a node tells the members that compare their states with its own. Its encoding is sent.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Report {
+    /// A random number that names the node's process.
+    process: u64,
+    layouts: Vec<u64>,
+    /// Whether its own state is in doubt.
+    pub is_in_doubt: bool,
+    /// Its latest checksums, newest first.
+    checksums: Vec<Checksum>,
+    /// The checksum of the last copy that it has sent.
+    pub sent: Option<Checksum>,
+}
+
+/// What a node remembers across a restart. Its encoding is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum Witness {
-    ThisNode,
-    Leader,
-    /// The leader has, and this node has found another one.
-    LeaderAlone,
+enum Record {
+    Nothing,
+    Checksum(Checksum),
+    Doubt(u64),
 }
 
-/// The state after an entry is not what it must be.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Mismatch {
-    /// The index of the entry. The cause may be an earlier one.
-    pub index: u64,
-    /// Whether the other state is the leader's, and not that of this node's earlier run.
-    pub is_with_leader: bool,
-}
-
-/// Checksums that the caller must store.
+/// A record that the caller must store.
 #[derive(Debug)]
 pub struct Unsaved {
     /// What [`Audit::open`] reads.
     pub encoded: Bytes,
-    /// Whether the caller must sync them to the disk. Otherwise the next write of the log does that.
+    /// Whether the caller must sync it to the disk. Otherwise the next write of the log does that.
     pub needs_sync: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Saved {
-    No,
-    Unsynced,
-    #[default]
-    Synced,
-}
-
-/// The checksums of one node. The caller serializes its calls with the application of entries.
-#[derive(Clone, Debug, Default)]
+/// The checksums of one node, and what follows from them.
+#[derive(Clone, Debug)]
 pub struct Audit {
-    /// What the state is after these entries. Those that this node has yet to apply are expectations.
-    known: BTreeMap<u64, (Digest, Witness)>,
-    pace: Pace,
-    /// The last entry at which this node has agreed with a leader.
-    agreed: u64,
-    /// The last applied entry at the previous tick.
-    ticked: u64,
-    saved: Saved,
+    id: u64,
+    process: u64,
+    /// The [structure](super::schema::Schema::layouts) of each version's state.
+    layouts: Vec<u64>,
+    clock: Clock,
+    /// The checksum of the last run that the replay must give again.
+    earlier: Option<Checksum>,
+    /// Whether the state had the same structure in that run.
+    had_same_layout: bool,
+    own: BTreeMap<u64, Digest>,
+    /// The entry after which the state differed, while it is in doubt.
+    doubt: Option<u64>,
+    /// The last doubt that has ended, and when.
+    settled: Option<(u64, Time)>,
+    /// The entry of a copy that has yet to be compared with its source.
+    copied: Option<u64>,
+    sent: Option<Checksum>,
+    /// The last entry at which nothing was found against the state.
+    confirmed: u64,
+    /// The processes that write equal states differently.
+    incomparable: VecDeque<u64>,
+    copy_begun_at: Option<Time>,
+    next_copy_at: Time,
+    stored: Record,
+    is_synced: bool,
 }
 
 impl Audit {
-    /// Continues from the stored checksums, if there are any.
+    /// Continues from the stored record of the node with this ID, if there is one.
     ///
     /// # Errors
-    /// If they are malformed or of another format.
-    pub fn open(stored: Option<&[u8]>) -> Result<Self, String> {
-        let known = match stored {
-            None => BTreeMap::new(),
-            Some([FORMAT, known @ ..]) => Postcard.decode(known).map_err(|it| it.to_string())?,
-            Some(_) => return Err("this release cannot read the checksums of the state".into()),
+    /// If it is malformed or of another format.
+    pub fn open(
+        id: u64,
+        layouts: Vec<u64>,
+        stored: Option<&[u8]>,
+        clock: Clock,
+    ) -> Result<Self, String> {
+        let (stored_layouts, stored): (Vec<u64>, _) = match stored {
+            None => (layouts.clone(), Record::Nothing),
+            Some([FORMAT, record @ ..]) => Postcard.decode(record).map_err(|it| it.to_string())?,
+            Some(_) => return Err("this release cannot read the checksum of the state".into()),
+        };
+        let (earlier, doubt) = match stored {
+            Record::Nothing => (None, None),
+            Record::Checksum(checksum) => (Some(checksum), None),
+            Record::Doubt(index) => (None, Some(index)),
         };
         Ok(Audit {
-            known,
-            ..Audit::default()
+            id,
+            process: getrandom::u64().map_err(|it| it.to_string())?,
+            had_same_layout: is_same_layout(&layouts, &stored_layouts),
+            is_synced: layouts == stored_layouts,
+            layouts,
+            clock,
+            earlier,
+            own: BTreeMap::new(),
+            doubt,
+            settled: None,
+            copied: None,
+            sent: None,
+            confirmed: 0,
+            incomparable: VecDeque::new(),
+            copy_begun_at: None,
+            next_copy_at: Time::ZERO,
+            stored,
         })
     }
 
-    /// Checks the state that a node starts from, before it replays its log.
-    ///
-    /// # Errors
-    /// If that state is known to be wrong, or is read differently now.
-    pub fn on_loaded(
-        &mut self,
-        index: u64,
-        digest: impl FnOnce() -> Option<Digest>,
-    ) -> Result<(), Mismatch> {
-        self.pace.on_loaded(index);
-        let mut earlier = self.known.range(..index);
-        if let Some((at, _)) = earlier.find(|(_, it)| it.1 == Witness::LeaderAlone) {
-            return Err(Witness::LeaderAlone.mismatch(*at));
-        }
-        match self.known.contains_key(&index) {
-            true => self.record(index, digest()),
-            false => Ok(()),
-        }
+    /// Returns the entry after which the last run took its last checksum.
+    pub fn earlier_index(&self) -> Option<u64> {
+        self.earlier.map(|it| it.0)
     }
 
-    /// Forgets the checksums after an entry, because other entries may take their place.
-    pub fn forget_after(&mut self, index: u64) {
-        self.known.retain(|at, _| *at <= index);
-        self.saved = Saved::No;
-    }
-
-    /// Notes that the leader's snapshot has replaced the state.
-    pub fn on_installed(&mut self, index: u64) {
-        self.pace.on_loaded(index);
-    }
-
-    /// Takes a checksum after an entry if one is due there. `clock` measures what that costs.
-    ///
-    /// # Errors
-    /// If it contradicts a known one. The caller must then store [`Audit::unsaved`], and stop.
-    pub fn on_applied(
-        &mut self,
-        index: u64,
-        clock: impl Fn() -> Time,
-        digest: impl FnOnce() -> Option<Digest>,
-    ) -> Result<(), Mismatch> {
-        match self.known.contains_key(&index) || self.pace.is_due(index, clock()) {
-            true => self.take(index, clock, digest),
-            false => Ok(()),
-        }
-    }
-
-    /// Call this once a second, with the last applied entry. Idle nodes all rest at the same entry, so
-    /// it takes a checksum if nothing was applied since the last call.
-    ///
-    /// # Errors
-    /// As [`Audit::on_applied`].
-    pub fn on_tick(
-        &mut self,
-        index: u64,
-        clock: impl Fn() -> Time,
-        digest: impl FnOnce() -> Option<Digest>,
-    ) -> Result<Option<Unsaved>, Mismatch> {
-        let is_idle = std::mem::replace(&mut self.ticked, index) == index;
-        if is_idle && self.pace.has_time(clock()) {
-            self.take_once(index, clock, digest)?;
-        }
-        Ok(self.unsaved(is_idle))
-    }
-
-    /// Takes a checksum now, unless this run has one of this entry. Call it before a shutdown.
-    ///
-    /// # Errors
-    /// As [`Audit::on_applied`].
-    pub fn take_once(
-        &mut self,
-        index: u64,
-        clock: impl Fn() -> Time,
-        digest: impl FnOnce() -> Option<Digest>,
-    ) -> Result<(), Mismatch> {
-        match self.pace.last_index() == index {
-            true => Ok(()),
-            false => self.take(index, clock, digest),
-        }
-    }
-
-    /// Returns what has changed since it was last stored. With `needs_sync`, that includes what was
-    /// stored without a sync.
-    pub fn unsaved(&mut self, needs_sync: bool) -> Option<Unsaved> {
-        self.saved = match (self.saved, needs_sync) {
-            (Saved::Synced, _) | (Saved::Unsynced, false) => return None,
-            (Saved::No, false) => Saved::Unsynced,
-            (Saved::No | Saved::Unsynced, true) => Saved::Synced,
+    /// Compares the replayed state after [that entry](Audit::earlier_index) with the last run's. If it
+    /// differs, it is in doubt. Returns false unless a change of its structure may explain that. This blocks.
+    pub fn check_replay(&mut self, state: &dyn Machine) -> bool {
+        let digest = || state.duplicate().digest();
+        let Some(((index, earlier), ours)) = self.earlier.take().zip(digest()) else {
+            return true;
         };
-        let encoded = postcard::to_stdvec(&(FORMAT, &self.known)).ok()?.into();
+        // A state whose checksum varies by itself cannot be judged.
+        let is_right = ours == earlier || (0..REPLAY_TRIES).any(|_| digest() != Some(ours));
+        match is_right {
+            true => self.record((index, ours)),
+            false => self.doubt = Some(index),
+        }
+        is_right || !self.had_same_layout
+    }
+
+    /// Adds a checksum of this node's state.
+    pub fn record(&mut self, (index, digest): Checksum) {
+        self.own.insert(index, digest);
+        if self.own.len() > CHECKSUMS_MAX {
+            self.own.pop_first();
+        }
+    }
+
+    /// Returns the entry after which the state differed, while it must answer nothing.
+    pub fn doubt(&self) -> Option<u64> {
+        self.doubt
+    }
+
+    /// Like [`Audit::doubt`], and also for some minutes afterwards, so that the author notices.
+    pub fn problem(&self) -> Option<u64> {
+        let recent = self
+            .settled
+            .filter(|it| (self.clock)() - it.1 < REPORTED_FOR);
+        self.doubt.or(recent.map(|it| it.0))
+    }
+
+    /// Describes a member's [problem](Audit::problem).
+    pub fn describe(index: u64) -> String {
+        format!(
+            "its state after entry {index} differed from another member's or from its earlier run's; \
+             look for an `apply` that has changed or is not deterministic"
+        )
+    }
+
+    /// Returns the checksums for other members. Only the node that `is_first` passes on those that no
+    /// comparison has confirmed, so that a wrong state puts no other in doubt.
+    pub fn report(&self, is_first: bool) -> Report {
+        let last = if is_first { u64::MAX } else { self.confirmed };
+        let own = self.own.range(..=last).filter(|_| self.doubt.is_none());
+        Report {
+            process: self.process,
+            layouts: self.layouts.clone(),
+            is_in_doubt: self.doubt.is_some(),
+            checksums: own.rev().map(|(index, it)| (*index, *it)).collect(),
+            sent: self.sent,
+        }
+    }
+
+    /// Compares the report of the member with the ID `peer`, whose state counts.
+    pub fn compare(&mut self, peer: u64, theirs: &Report) {
+        if self.doubt.is_some() || self.own.is_empty() {
+            return;
+        }
+        let is_equal = |(index, digest): &Checksum| Some(self.own.get(index)? == digest);
+        let copy = theirs.sent.filter(|it| Some(it.0) == self.copied);
+        let is_copy_equal = copy.as_ref().and_then(is_equal);
+        let mut checksums = theirs.checksums.iter().take(CHECKSUMS_MAX);
+        let shared = checksums.find_map(|it| Some((it.0, is_equal(it)?)));
+        self.copied = None;
+        if is_copy_equal == Some(false) {
+            self.stop_comparing(peer, theirs.process);
+        }
+        // During a rollout, the older program might not even read a copy.
+        let is_alike = is_same_layout(&self.layouts, &theirs.layouts);
+        match shared {
+            _ if !is_alike || self.incomparable.contains(&theirs.process) => {
+                self.confirmed = self.own.last_key_value().map_or(0, |it| *it.0);
+            }
+            Some((index, true)) => self.confirmed = index,
+            Some((index, false)) => {
+                self.doubt = Some(index);
+                tracing::warn!(
+                    "the state of member {} after entry {index} differs from that of member {peer}, \
+                     so it takes a copy",
+                    self.id
+                );
+            }
+            None => {}
+        }
+    }
+
+    /// Returns whether the pause after the last copy has ended.
+    pub fn may_copy(&self) -> bool {
+        (self.clock)() >= self.next_copy_at
+    }
+
+    /// Notes that the node asks for a copy.
+    pub fn on_copy_begun(&mut self) {
+        self.copy_begun_at = Some((self.clock)());
+    }
+
+    /// Begins a pause, so that the copies of this many members take less than half of a link's time.
+    pub fn on_copy_ended(&mut self, members: usize) {
+        if let Some(begun) = self.copy_begun_at.take() {
+            let (now, members) = ((self.clock)(), u32::try_from(members).unwrap_or(u32::MAX));
+            self.next_copy_at = now + (now - begun).saturating_mul(members.saturating_mul(2));
+        }
+    }
+
+    /// Notes that a copy of another member's state after this entry has been stored, and has replaced
+    /// this node's. [Record](Audit::record) its checksum next.
+    pub fn on_copied(&mut self, index: u64) {
+        self.on_replaced();
+        self.settle();
+        self.copied = Some(index);
+    }
+
+    /// Forgets the checksums of a state that has been replaced.
+    pub fn on_replaced(&mut self) {
+        (self.own, self.sent, self.confirmed) = (BTreeMap::new(), None, 0);
+    }
+
+    /// Notes the checksum of a copy that this node sends.
+    pub fn on_sent(&mut self, checksum: Checksum) {
+        self.sent = Some(checksum);
+    }
+
+    /// Notes that the state in doubt has been stored and counts as right, because no other is available.
+    pub fn on_kept(&mut self) {
+        tracing::warn!(
+            "member {} keeps its state, because no other can take over",
+            self.id
+        );
+        self.settle();
+    }
+
+    /// Returns the record if it has changed. It needs a sync if it is about a doubt, if it stays the
+    /// same until the next call, or if it `is_last`.
+    pub fn unsaved(&mut self, is_last: bool) -> Option<Unsaved> {
+        let record = match (self.doubt, self.own.last_key_value()) {
+            (Some(index), _) => Record::Doubt(index),
+            (None, Some((index, digest))) => Record::Checksum((*index, *digest)),
+            (None, None) => Record::Nothing,
+        };
+        let before = std::mem::replace(&mut self.stored, record);
+        if record == before && self.is_synced {
+            return None;
+        }
+        let is_doubt = |it| matches!(it, Record::Doubt(_));
+        self.is_synced = is_last || record == before || is_doubt(record) || is_doubt(before);
         Some(Unsaved {
-            encoded,
-            needs_sync,
+            encoded: postcard::to_stdvec(&(FORMAT, &self.layouts, record))
+                .ok()?
+                .into(),
+            needs_sync: self.is_synced,
         })
     }
 
-    /// Returns the checksums of this node, for its followers.
-    pub fn checksums(&self) -> Vec<Checksum> {
-        let own = self
-            .known
-            .iter()
-            .filter(|(_, it)| it.1 == Witness::ThisNode);
-        own.map(|(index, it)| (*index, it.0)).collect()
-    }
-
-    /// Returns whether this node has a checksum that no leader has confirmed yet.
-    pub fn wants_comparison(&self) -> bool {
-        self.pace.last_index() > self.agreed
-    }
-
-    /// Compares the leader's checksums, and expects those of the entries after `applied`.
-    ///
-    /// # Errors
-    /// As [`Audit::on_applied`].
-    pub fn compare(&mut self, leader: &[Checksum], applied: u64) -> Result<(), Mismatch> {
-        for &(index, theirs) in leader.iter().take(CHECKSUMS_MAX) {
-            match self.known.get(&index) {
-                None if index > applied => self.insert(index, theirs, Witness::Leader),
-                Some((ours, Witness::ThisNode)) if index <= applied => {
-                    if ours.contradicts(theirs) {
-                        self.insert(index, theirs, Witness::LeaderAlone);
-                        return Err(Witness::Leader.mismatch(index));
-                    }
-                    self.agreed = self.agreed.max(index);
-                }
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-
-    fn take(
-        &mut self,
-        index: u64,
-        clock: impl Fn() -> Time,
-        digest: impl FnOnce() -> Option<Digest>,
-    ) -> Result<(), Mismatch> {
-        let (begun, digest) = (clock(), digest());
-        self.pace.on_taken(index, begun, clock());
-        self.record(index, digest)
-    }
-
-    /// A state that cannot be serialized has no digest. Its first snapshot reports that.
-    fn record(&mut self, index: u64, digest: Option<Digest>) -> Result<(), Mismatch> {
-        match (self.known.get(&index), digest) {
-            (Some((known, witness)), Some(ours)) if known.contradicts(ours) => {
-                Err(witness.mismatch(index))
-            }
-            (_, Some(ours)) => {
-                self.insert(index, ours, Witness::ThisNode);
-                Ok(())
-            }
-            (_, None) => Ok(()),
+    fn settle(&mut self) {
+        if let Some(index) = self.doubt.take() {
+            self.settled = Some((index, (self.clock)()));
         }
     }
 
-    fn insert(&mut self, index: u64, digest: Digest, witness: Witness) {
-        if self.known.insert(index, (digest, witness)) != Some((digest, witness)) {
-            self.saved = Saved::No;
+    fn stop_comparing(&mut self, peer: u64, process: u64) {
+        self.settled = None;
+        if self.incomparable.contains(&process) {
+            return;
         }
-        while self.known.len() > CHECKSUMS_MAX {
-            self.known.pop_first();
-        }
+        self.incomparable.push_front(process);
+        self.incomparable.truncate(INCOMPARABLE_MAX);
+        tracing::warn!(
+            "members {} and {peer} write equal states differently, for example in different time \
+             zones, so they no longer compare them",
+            self.id
+        );
     }
 }
 
-impl Witness {
-    fn mismatch(self, index: u64) -> Mismatch {
-        let is_with_leader = self != Witness::ThisNode;
-        Mismatch {
-            index,
-            is_with_leader,
-        }
-    }
+/// Compares the versions that both programs have.
+fn is_same_layout(ours: &[u64], theirs: &[u64]) -> bool {
+    ours.iter().zip(theirs).all(|(ours, theirs)| ours == theirs)
 }
 
 #[cfg(test)]

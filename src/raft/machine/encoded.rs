@@ -15,12 +15,16 @@ use crate::machine::schema::Schema;
 pub(crate) type Response = Result<Bytes, String>;
 
 /// A [`StateMachine`] whose commands and responses are encoded.
-pub(crate) trait Machine: Any + Send {
+pub trait Machine: Any + Send {
+    /// Decodes and applies the command at `index`.
     fn apply_encoded(&mut self, index: u64, command: &[u8]) -> Result<Response, CodecError>;
 
+    /// Clones the state.
     fn duplicate(&self) -> Box<dyn Machine>;
 
-    fn digest(&self, layout: u64) -> Option<Digest>;
+    /// Hashes the state as a snapshot would restore it, unless it could not be read back. So a type may
+    /// normalize its values when it decodes them.
+    fn digest(self: Box<Self>) -> Option<Digest>;
 
     /// Encodes the state, unless it could not be read back.
     fn encode(self: Box<Self>) -> Result<Bytes, CodecError>;
@@ -36,17 +40,22 @@ impl<S: StateMachine> Machine for S {
         Box::new(self.clone())
     }
 
-    fn digest(&self, layout: u64) -> Option<Digest> {
-        Digest::of::<S::Response>(self, layout)
+    fn digest(self: Box<Self>) -> Option<Digest> {
+        Digest::of(&read_back(self).ok()?.1)
     }
 
     fn encode(self: Box<Self>) -> Result<Bytes, CodecError> {
-        let (fingerprint, bytes) = (Fingerprint::of(&self)?, Postcard.encode_unchecked(&self)?);
-        // Make room for the decoded copy.
-        drop(self);
-        fingerprint.verify(decode_accepted::<S>(&bytes))?;
-        Ok(bytes)
+        read_back(self).map(|it| it.0)
     }
+}
+
+/// Returns the encoding of a state, and the state that it decodes to.
+fn read_back<S: StateMachine>(state: Box<S>) -> Result<(Bytes, S), CodecError> {
+    let (fingerprint, bytes) = (Fingerprint::of(&state)?, Postcard.encode_unchecked(&state)?);
+    // Make room for the decoded copy.
+    drop(state);
+    let decoded = fingerprint.verify(decode_accepted(&bytes))?;
+    Ok((bytes, decoded))
 }
 
 type Decode = fn(&[u8]) -> Result<Box<dyn Machine>, CodecError>;

@@ -60,8 +60,8 @@ impl Schema {
         self.0.len().saturating_sub(1)
     }
 
-    /// Returns a hash of the structure of each version's state. The checksums of two states can be
-    /// compared only if it is the same.
+    /// Returns a hash of the structure of each version's state. If it has changed, as with a new
+    /// variant, a program may write the same values differently.
     pub fn layouts(&self) -> Vec<u64> {
         self.0.iter().map(|it| it.state.layout()).collect()
     }

@@ -20,6 +20,8 @@ use crate::timing::lease::replaced_lease;
 use crate::types::{NetTypes, NodeAddr, RaftOf};
 use crate::wire::CAMPAIGN;
 
+type MayLead<'a, Id> = &'a (dyn Fn(&Id) -> bool + Sync);
+
 impl<C: NetTypes> RaftNet<C> {
     /// Makes another voter the leader, and returns its ID. Call it before a planned shutdown.
     ///
@@ -35,8 +37,17 @@ impl<C: NetTypes> RaftNet<C> {
     /// An election that has started continues.
     #[doc(alias = "transfer_leadership")]
     pub async fn hand_over(&self, raft: &RaftOf<C>) -> Option<C::NodeId> {
+        self.hand_over_to(raft, &|_| true).await
+    }
+
+    /// Like [`RaftNet::hand_over`], to a voter for which `may_lead` holds.
+    pub(crate) async fn hand_over_to(
+        &self,
+        raft: &RaftOf<C>,
+        may_lead: MayLead<'_, C::NodeId>,
+    ) -> Option<C::NodeId> {
         let (monitor, me) = (Monitor::of(raft), &self.shared.id);
-        if !raft.is_leader() || raft.voter_ids().all(|id| id == *me) {
+        if !raft.is_leader() || raft.voter_ids().all(|id| id == *me || !may_lead(&id)) {
             return None;
         }
         // The phases are timed separately. In the first, the successor may have to connect to the
@@ -50,7 +61,7 @@ impl<C: NetTypes> RaftNet<C> {
         };
         tokio::select! {
             successor = elected => successor,
-            () = self.nominate_while_leading(raft, &monitor) => None,
+            () = self.nominate_while_leading(raft, &monitor, may_lead) => None,
         }
     }
 
@@ -58,15 +69,20 @@ impl<C: NetTypes> RaftNet<C> {
     ///
     /// A successor that has accepted gets an election timeout to win. This node still appears to
     /// lead while it stores its vote, and a second successor would compete with the first.
-    async fn nominate_while_leading(&self, raft: &RaftOf<C>, monitor: &Monitor<C>) {
+    async fn nominate_while_leading(
+        &self,
+        raft: &RaftOf<C>,
+        monitor: &Monitor<C>,
+        may_lead: MayLead<'_, C::NodeId>,
+    ) {
         let settings = &self.shared.settings;
         loop {
-            let is_ready = |data: &_| !self.successors(monitor, data).is_empty();
+            let is_ready = |data: &_| !self.successors(monitor, data, may_lead).is_empty();
             monitor.until_data(is_ready).await;
             let (data, server) = (monitor.data().clone(), monitor.server().clone());
             let vote = VoteOf::<C>::from_leader_id(server.vote.leader_id, true);
             let mut delay = settings.heartbeat;
-            for (id, node) in self.successors(monitor, &data) {
+            for (id, node) in self.successors(monitor, &data, may_lead) {
                 if !release_lease(raft, &vote, &id, &data.last_log).await {
                     break;
                 }
@@ -80,18 +96,19 @@ impl<C: NetTypes> RaftNet<C> {
         }
     }
 
-    /// Returns the connected voters, ordered from the longest log to the shortest. Returns none unless
+    /// Returns the connected voters that may lead, ordered from the longest log to the shortest. Returns none unless
     /// this node is the leader and the first voter has all of its entries.
     fn successors(
         &self,
         monitor: &Monitor<C>,
         data: &openraft::metrics::RaftDataMetrics<C>,
+        may_lead: MayLead<'_, C::NodeId>,
     ) -> Vec<(C::NodeId, C::Node)> {
         let matched = |id: &C::NodeId| data.replication.as_ref()?.get(id)?.as_ref();
         let is_connected =
             |id: &C::NodeId| self.peer_health(id).is_some_and(|it| it.control.is_open);
         let members = monitor.server().membership_config.clone();
-        let mut voters = Vec::from_iter(members.voter_ids().filter(is_connected));
+        let mut voters = Vec::from_iter(members.voter_ids().filter(is_connected).filter(may_lead));
         voters.sort_by_key(|id| Reverse(matched(id)));
         if voters.first().and_then(matched) < data.last_log.as_ref() {
             voters.clear();

@@ -53,6 +53,11 @@ pub struct NodeConfig {
     pub snapshot_after_bytes: u64,
     /// The largest snapshot that this node loads from another. The default is 2 GiB.
     pub snapshot_bytes_max: u64,
+    /// Starts although the replay gives another state than the last run had. The node then takes the
+    /// leader's state, and keeps its own only if no other voter can lead. The default is `None`.
+    ///
+    /// Take the value from the `index` of [`NodeError::OtherState`]. It applies only to that entry.
+    pub accept_other_state: Option<u64>,
     /// An ID that was given twice. Ignoring that would create a smaller cluster than was meant.
     repeated_id: Option<u64>,
 }
@@ -83,6 +88,7 @@ impl NodeConfig {
             snapshot_after: 0,
             snapshot_after_bytes: 16 << 20,
             snapshot_bytes_max: 2 << 30,
+            accept_other_state: None,
             repeated_id,
         }
     }

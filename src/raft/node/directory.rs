@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use aqueduct_net::system_clock;
 use bytes::Bytes;
 use openraft::storage::RaftLogStorage;
 use openraft::{LogIdOptionExt, RaftLogReader};
@@ -14,14 +15,14 @@ use super::entry::{Operation, Payload};
 use super::error::NodeError;
 use super::format::Format;
 use super::state::State;
-use super::store::{Auditor, Store, Types, read};
+use super::store::{Store, Types, read};
 use crate::admission::identity::PeerIdentity;
 use crate::directory::restore::{LOG, SAVED, STATE};
 use crate::directory::{self, DirectoryError};
 use crate::files::durable::{retry_while_busy, sync_name};
 use crate::files::private::make_private;
 use crate::files::snapshots::{CURRENT, SnapshotDir};
-use crate::local::StartError;
+use crate::local::{LocalNode, StartError};
 use crate::log::{OpenError, RedbLog};
 use crate::machine::Versions;
 use crate::machine::audit::Audit;
@@ -106,12 +107,44 @@ fn load(
     let newest = logged.max(state.unwrap_or(0));
     format.versions.get(newest)?;
     let commands = Some(newest);
-    let auditor = Auditor::new(Audit::open(log.checksums().as_deref())?, schema.layouts());
+    let audit = Audit::open(
+        config.id,
+        schema.layouts(),
+        log.checksum().as_deref(),
+        system_clock::boot,
+    )?;
     let schema = schema.adopt(log.schema().as_deref(), InUse { state, commands })?;
     let state = head.map_or_else(|| Ok(State::new(&format.versions)), |it| format.decode(it));
     let state = state.map_err(in_snapshot)?;
-    let store = Arc::new(Store::new(config, format, (log, files), state, auditor));
+    let store = Arc::new(Store::new(config, format, (log, files), state, audit));
     Ok(Opened { store, schema })
+}
+
+/// Fails if the log gives another state than it gave the last run, unless `config` accepts that.
+pub(super) async fn check_replay(
+    config: &NodeConfig,
+    store: &Arc<Store>,
+    schema: &Schema,
+) -> Result<(), NodeError> {
+    let checked = LocalNode::check_log(&mut store.log.clone(), store).await;
+    checked.map_err(|it| start_error(&config.directory, it))?;
+    // A node without a snapshot may change the type of its state freely.
+    let is_comparable = |version| {
+        let (state, commands) = (Some(version), None);
+        let adopted = schema.adopt(store.log.schema().as_deref(), InUse { state, commands });
+        adopted.is_ok()
+    };
+    match store
+        .check_replay(is_comparable)
+        .await
+        .map_err(NodeError::failed)?
+    {
+        Some(index) if config.accept_other_state != Some(index) => Err(NodeError::OtherState {
+            index,
+            is_with_leader: false,
+        }),
+        _ => store.save_audit(true).await.map_err(NodeError::failed),
+    }
 }
 
 /// Converts the error of a node that was started from `directory`.

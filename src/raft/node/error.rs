@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use crate::admission::refusal::Refusal;
 use crate::local::{Failure, Leader, Unserved};
-use crate::machine::audit::Mismatch;
 
 /// The reason why a request to a [`RaftNode`](super::RaftNode) failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -94,42 +93,25 @@ pub enum NodeError {
     /// The application has shut the node down.
     #[error("it was shut down")]
     ShutDown,
-    /// The log has given another state than it did before, or than it gave the leader. The node's data
-    /// is left as it is. See [changing `apply`](crate::StateMachine#changing-apply).
+    /// The log has given another state than it did in the node's last run, so the node did not start.
+    /// Its data is left as it is. See [changing `apply`](crate::StateMachine#changing-apply).
     #[error(
-        "the state after entry {index} differs from that of {}, so `apply` or a type has changed, \
-         `apply` is not deterministic, or `query` changes the state. {}, and make changes with an `Upgrade`. If this node still does \
-         not start, replace it as a member. If no majority is left for that, or to give up the other \
-         state, stop all members, and call `RaftNode::recover` on the one whose state is right",
-        if *.is_with_leader { "the leader" } else { "this node's earlier run" },
-        if *.is_with_leader {
-            "Clients have seen the leader's state, so run the leader's program here"
-        } else {
-            "Run the program that this node ran before"
-        }
+        "the state after entry {index} differs from that of this node's last run. If `apply` has \
+         changed, run the old program, and make the change with an `Upgrade`. If the program only \
+         writes the same values differently, or `apply` is not deterministic, set \
+         `NodeConfig::accept_other_state` to {index}. The node then takes the leader's state, or keeps \
+         the new one if no other voter can lead"
     )]
     #[non_exhaustive]
     OtherState {
         /// The entry after which the states differ. The cause may be an earlier one.
         index: u64,
-        /// Whether the other state is the leader's.
+        /// It is false, because a node whose state differs from the leader's keeps running.
         is_with_leader: bool,
     },
 }
 
 impl NodeError {
-    pub(super) fn of_mismatch(
-        Mismatch {
-            index,
-            is_with_leader,
-        }: Mismatch,
-    ) -> Self {
-        NodeError::OtherState {
-            index,
-            is_with_leader,
-        }
-    }
-
     pub(super) fn of(failure: Failure) -> Self {
         match failure {
             Failure::Refused(refusal) => NodeError::Refused(refusal),

@@ -2,7 +2,8 @@
 
 mod upgrades;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -12,7 +13,7 @@ use super::error::{NodeError, RequestError};
 use super::program::{Application, check_known};
 use super::store::{Store, Types};
 use super::window::{AttemptError, Window};
-use crate::local::{LocalNode, Proposal, Term, Unserved};
+use crate::local::{Leadership, LocalNode, Proposal, Term, Unserved};
 
 /// The most uncommitted commands. Further writes wait.
 const UNCOMMITTED_MAX: usize = 1_024;
@@ -26,6 +27,8 @@ pub(super) struct Leading {
     window: Window,
     /// The last stage that all members are known to read, and what keeps the cluster from a later one.
     obstacle: watch::Sender<Option<(Stage, String)>>,
+    /// The entry after which a member's state has differed, as that member has last reported it.
+    differences: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Leading {
@@ -42,6 +45,7 @@ impl Leading {
             program,
             window: Window::new(UNCOMMITTED_MAX, timeout),
             obstacle: watch::Sender::new(None),
+            differences: Mutex::default(),
         }
     }
 
@@ -54,9 +58,40 @@ impl Leading {
 
     /// Returns why the node has stopped by itself, if it has.
     pub(super) fn failure(&self) -> Option<NodeError> {
-        self.store
-            .mismatch()
-            .or(self.local.failure().map(NodeError::of))
+        self.local.failure().map(NodeError::of)
+    }
+
+    /// Notes what a member reports when it compares its state with this node's.
+    pub(super) fn on_compared(&self, id: u64, difference: Option<u64>) {
+        let members = self.local.members();
+        let mut differences = self
+            .differences
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        differences.retain(|it, _| *it != id);
+        differences.extend(difference.map(|index| (id, index)));
+        differences.retain(|it, _| members.get_node(it).is_some());
+    }
+
+    /// Returns the members whose states have lately differed, and after which entry. Only the leader
+    /// knows that of others.
+    pub(super) fn differences(&self) -> BTreeMap<u64, u64> {
+        let (members, leads) = (
+            self.local.members(),
+            self.local.leader() == Leadership::Here,
+        );
+        let mut all = self
+            .differences
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        all.retain(|id, _| leads && members.get_node(id).is_some());
+        all.extend(
+            self.store
+                .audit(|it| it.problem())
+                .map(|index| (self.local.id, index)),
+        );
+        all
     }
 
     pub(super) fn why_stopped(&self) -> RequestError {
@@ -81,6 +116,10 @@ impl Leading {
         payload: &Payload,
     ) -> Result<OwnedSemaphorePermit, AttemptError> {
         self.check_leading()?;
+        if self.store.doubt().is_some() {
+            let why = "the leader's state is in doubt, so it hands over";
+            return Err(RequestError::Unavailable(why.into()).into());
+        }
         let permit = self
             .window
             .enter(payload, self.reach(payload.needs()))

@@ -15,8 +15,11 @@ pub(super) const PROPOSE: u16 = 0x0300;
 pub(super) const READ_INDEX: u16 = 0x0301;
 /// Takes nothing, and returns a [`Survivor`](crate::directory::restore::Survivor). Any node serves it.
 pub(super) const STATUS: u16 = 0x0302;
-/// Takes nothing, and returns the node's latest checksums of its state.
-pub(super) const CHECKSUMS: u16 = 0x0303;
+/// Takes the entry of the caller's [problem](crate::machine::audit::Audit::problem), if it has one, and
+/// returns the node's [`Report`](crate::machine::audit::Report). Any node serves it.
+pub(super) const CHECKSUMS: u16 = 0x0304;
+/// Takes nothing, and returns the digest of the node's state as 8 bytes, and then its snapshot.
+pub(super) const COPY: u16 = 0x0305;
 
 /// The status code with which a leader refuses [`PROPOSE`] after it has waited for room in vain.
 pub(super) const WINDOW_FULL: u16 = code::APPLICATION;

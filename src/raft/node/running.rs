@@ -31,6 +31,7 @@ use super::window::Window;
 use crate::local::{CLOSE_TIMEOUT, LocalConfig, LocalNode, SnapshotInterval};
 use crate::log::RedbLog;
 use crate::machine::Versions;
+use crate::machine::audit::Sampler;
 use crate::machine::schema::Schema;
 use crate::machine::sessions::ClientSession;
 use crate::net::server::RaftServer;
@@ -89,11 +90,10 @@ impl Running {
         opened: Opened,
     ) -> Result<Self, NodeError> {
         let store = opened.store;
+        directory::check_replay(&config, &store, &schema).await?;
         let (id, name, log) = (config.id, store.format.versions.name, store.log.clone());
         let program = Application::new(schema, store.stage.subscribe());
         let program = Arc::new(program.map_err(NodeError::Config)?);
-        let loaded = store.check_loaded().await;
-        loaded.map_err(|error| store.mismatch().unwrap_or(NodeError::failed(error)))?;
         let listener = endpoint.listen().map_err(NodeError::Listen)?;
         let net = RaftNet::builder(endpoint.clone(), config.identity(name)?)
             .node_keys(config.keys.clone())
@@ -112,11 +112,7 @@ impl Running {
         };
         let mut tasks = JoinSet::new();
         let local = LocalNode::start(settings, net.clone(), log, store.clone(), &mut tasks).await;
-        let local = local.map_err(|error| {
-            store
-                .mismatch()
-                .unwrap_or(directory::start_error(&config.directory, error))
-        })?;
+        let local = local.map_err(|error| directory::start_error(&config.directory, error))?;
         let saved = local.log.save_schema(opened.schema).await;
         saved.map_err(NodeError::failed)?;
         let leading = Arc::new(Leading::new(local, store, program, config.timeout));
@@ -166,17 +162,19 @@ impl Running {
         let (endpoint, runtime) = (self.endpoint.clone(), self.runtime.clone());
         let closing = async move {
             let mut closing = self.leading.local.shutdown().await;
-            // A state machine that has failed reports that below.
-            let _ = self.leading.store.seal().await;
-            let mismatch = self.leading.store.mismatch();
+            // With a last checksum, the next start checks its whole replay. A state machine or a disk
+            // that has failed reports that below.
+            let _ = self.leading.store.take_checksum(Sampler::finish).await;
+            let _ = self.leading.store.save_audit(true).await;
             self.server.shutdown().await;
             let listener = self.listener.clone();
             drop(self);
             closing.log_closed().await;
             endpoint.close(LINGER).await;
             listener.vacate().await;
-            mismatch
-                .or(closing.into_failure().map(NodeError::of))
+            closing
+                .into_failure()
+                .map(NodeError::of)
                 .map_or(Ok(()), Err)
         };
         // The task finishes even if the caller is cancelled, and the caller may have no timers.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Mutex, OwnedMappedMutexGuard, OwnedMutexGuard, watch};
 
-pub(super) use self::audited::Auditor;
+use self::audited::Auditor;
 use self::lock::lock_while_polled;
 use super::config::NodeConfig;
 use super::entry::{self, Entry, Payload, Stage};
@@ -23,6 +23,7 @@ use crate::files::snapshots::SnapshotDir;
 use crate::local::BasicTypes;
 use crate::local::replicated::{Adapter, Replicated, run_blocking};
 use crate::log::RedbLog;
+use crate::machine::audit::Audit;
 use crate::types::NetTypes;
 use crate::types::applied::Applied;
 use crate::types::leader_mode::LeaderId;
@@ -48,7 +49,7 @@ pub(super) struct Store {
     pub(super) format: Format,
     /// The stage of `state`.
     pub(super) stage: watch::Sender<Stage>,
-    received_bytes_max: u64,
+    pub(super) received_bytes_max: u64,
     /// Its file lock keeps a restarted node out for as long as a thread may publish a snapshot.
     pub(super) log: RedbLog<Types>,
 }
@@ -59,9 +60,10 @@ impl Store {
         format: Format,
         (log, files): (RedbLog<Types>, SnapshotDir),
         state: State,
-        auditor: Auditor,
+        audit: Audit,
     ) -> Self {
         files.on_found(state.applied.index());
+        let auditor = Auditor::new(audit, state.applied.index());
         Store {
             stage: watch::Sender::new(state.stage),
             state: Arc::new(Mutex::new(Some(state))),
@@ -75,20 +77,19 @@ impl Store {
 
     pub(super) async fn state(&self) -> io::Result<StateGuard> {
         let state = OwnedMutexGuard::try_map(lock_while_polled(&self.state).await, Option::as_mut);
-        state.map_err(|_| self.mismatch().map_or_else(has_failed, io::Error::other))
+        state.map_err(|_| has_failed())
     }
 
     fn apply_all(&self, entries: Vec<Entry>) -> io::Result<Vec<entry::Outcome>> {
         let mut slot = self.state.blocking_lock();
         let mut state = slot.take().ok_or_else(has_failed)?;
-        let mut audit = self.auditor.lock();
+        let mut sampler = self.auditor.sampler();
         let apply = |entry| {
             let outcome = state
                 .apply(&self.format.versions, entry)
                 .map_err(io::Error::other)?;
-            self.auditor
-                .on_applied(&mut audit, &state)
-                .map(|()| outcome)
+            sampler.on_applied(state.applied.index(), &*state.machine);
+            Ok(outcome)
         };
         let outcomes = entries.into_iter().map(apply).collect::<io::Result<_>>()?;
         self.put(&mut slot, state);
@@ -124,9 +125,7 @@ impl Replicated for Arc<Store> {
 
     async fn apply(&self, entries: Vec<Entry>) -> io::Result<Vec<entry::Outcome>> {
         let store = self.clone();
-        let outcomes = run_blocking(move || store.apply_all(entries)).await;
-        self.save_mismatch().await;
-        outcomes
+        run_blocking(move || store.apply_all(entries)).await
     }
 
     fn freeze(&self) -> io::Result<State> {
@@ -161,7 +160,7 @@ impl Replicated for Arc<Store> {
 
     fn install(&self, state: State) -> io::Result<()> {
         let mut slot = self.state.blocking_lock();
-        self.auditor.lock().on_installed(state.applied.index());
+        self.auditor.on_replaced(state.applied.index());
         self.put(&mut slot, state);
         Ok(())
     }
@@ -173,6 +172,11 @@ impl Replicated for Arc<Store> {
     /// The state's size is known only from its last snapshot.
     fn state_bytes(&self) -> u64 {
         self.files.current_bytes()
+    }
+
+    /// A copy of the leader's state must apply the entries that arrive while it is sent.
+    fn needs_log_after(&self) -> Option<u64> {
+        self.doubt()
     }
 
     fn disk_failure(&self) -> DiskFailure {

@@ -54,8 +54,8 @@ pub trait Codec {
     ///
     /// [`Postcard`] and [`Json`] then decode it, and fail unless that gives the same value. They
     /// compare what the two values serialize, so a field with `#[serde(skip)]` is not compared. They
-    /// ignore the order within a collection, and compare strings by their length. For a borrowed
-    /// value, use their `encode_unchecked`.
+    /// ignore the order within a collection, and let a type normalize a text that is not empty, as a
+    /// decimal does with "-0.00". For a borrowed value, use their `encode_unchecked`.
     ///
     /// ```
     /// # use aqueduct_rpc as aqueduct;

@@ -76,6 +76,7 @@ impl Node for Replica {
             is_member: status.is_serving,
             leads: None,
             advice: recovery(self),
+            noise: None,
         }
     }
 

@@ -8,7 +8,7 @@ use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 
 use super::clients::{Client, Clients};
-use super::process::{Journal, Node, POLL};
+use super::process::{Journal, Node, POLL, Status};
 use super::site::{Origin, Site};
 use super::steps::{self, Founding, IDS, Layout, Step};
 use super::trouble::{self, Trouble};
@@ -178,14 +178,16 @@ impl<O: Operator> Run<O> {
         self.clients.read_all::<O::Client>(&target).await;
     }
 
-    /// Follows the advice until all nodes are members, and have a new write.
+    /// Follows the advice until all nodes are members, have a new write, and agree.
     async fn until_healthy(&mut self) {
         let mark = self.clients.mark();
         loop {
             self.site.ids().for_each(|id| self.site.start(id));
             sleep(POLL).await;
-            let mut nodes = self.site.ids().map(|id| self.site.status(id));
-            if self.operator.is_done() && nodes.all(|it| it.is_member && it.mark > mark) {
+            let nodes = Vec::from_iter(self.site.ids().map(|id| self.site.status(id)));
+            let is_healthy =
+                |it: &Status| it.is_member && it.mark > mark && it.noise == nodes[0].noise;
+            if self.operator.is_done() && nodes.iter().all(is_healthy) {
                 return;
             }
             self.operator.follow_advice(&mut self.site).await;

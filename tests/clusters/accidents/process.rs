@@ -52,6 +52,8 @@ pub(super) struct Settings {
 pub(super) struct Status {
     /// The [mark](super::clients::MARK) in its local state.
     pub(super) mark: u64,
+    /// The part of its local state in which a faulty `apply` makes the nodes differ.
+    pub(super) noise: Option<u64>,
     /// Whether it is a voter, or a serving replica.
     pub(super) is_member: bool,
     /// The voters, if it leads a Raft cluster.

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
 use aqueduct_raft::internal::Members;
@@ -16,6 +17,9 @@ use super::site::Site;
 
 pub(super) type Node = RaftNode<Map>;
 
+/// Now and then, each node stores another value under this key.
+const NOISE: &str = "noise";
+
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Map(BTreeMap<String, u64>);
 
@@ -26,7 +30,10 @@ impl StateMachine for Map {
     type Query = String;
     type Answer = Option<u64>;
 
-    fn apply(&mut self, _: u64, (key, value): (String, u64)) {
+    fn apply(&mut self, index: u64, (key, value): (String, u64)) {
+        if index % 1_000 == 20 {
+            self.0.insert(NOISE.into(), RandomState::new().hash_one(0));
+        }
         self.0.insert(key, value);
     }
 
@@ -57,7 +64,12 @@ impl process::Node for Node {
     type Handle = Node;
 
     async fn start(settings: &Settings) -> Result<Self, Exit> {
-        Node::start(config(settings)).await.map_err(exit)
+        let mut config = config(settings);
+        match Node::start(config.clone()).await {
+            Err(NodeError::OtherState { index, .. }) => config.accept_other_state = Some(index),
+            started => return started.map_err(exit),
+        }
+        Node::start(config).await.map_err(exit)
     }
 
     fn handle(&self) -> Node {
@@ -71,6 +83,7 @@ impl process::Node for Node {
         let leads = status.leader.is_some_and(|it| it.id == id);
         Status {
             mark: mark.ok().flatten().unwrap_or(0),
+            noise: self.read_local(&NOISE.into()).await.ok().flatten(),
             is_member: status.voters.contains(&id),
             leads: leads.then(|| Vec::from_iter(status.voters)),
             advice: None,

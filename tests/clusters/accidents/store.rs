@@ -67,6 +67,7 @@ impl Node for KvNode {
             is_member: status.voters.contains(&id),
             leads: (status.state == "Leader" && status.has_quorum).then_some(status.voters),
             advice: None,
+            noise: None,
         }
     }
 

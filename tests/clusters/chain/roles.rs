@@ -93,7 +93,7 @@ const REPLICA_METHODS: &[Method] = &[
     (6, "LINK", NamedNode),
     (7, "REACH", OtherNode),
     (8, "INTERFACE", Reader),
-    (9, "CHECKSUMS", OtherNode),
+    (10, "CHECKSUMS", OtherNode),
 ];
 
 const CALLERS: u16 = 64;

@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
+use std::time::Duration;
 
-use aqueduct_raft::{NodeError, RaftNode, RequestError, StateMachine};
+use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError, StateMachine};
 use serde::{Deserialize, Serialize};
 
 use super::types::addresses;
@@ -57,43 +58,61 @@ async fn refuse_a_withdrawal(node: &RaftNode<Account<0>>) {
     assert_eq!(node.submit(&-130).await, Ok(Err("no funds".into())));
 }
 
+/// Returns the value that the error advises for `accept_other_state`.
 #[track_caller]
-fn assert_other_state(error: &NodeError, of_leader: bool) {
+fn other_state(error: NodeError) -> u64 {
     let text = error.to_string();
-    let NodeError::OtherState {
-        index,
-        is_with_leader,
-        ..
-    } = error
-    else {
+    let NodeError::OtherState { index, .. } = error else {
         panic!("{text}");
     };
-    assert_eq!(*is_with_leader, of_leader, "{text}");
+    let advice = format!("`NodeConfig::accept_other_state` to {index}.");
     assert!(
-        text.contains(&format!("entry {index}")) && text.contains("`Upgrade`"),
+        text.contains(&advice) && text.contains("`Upgrade`"),
         "{text}"
     );
+    index
+}
+
+/// Starts a node whose replay differs, as the error advises.
+async fn accept<S: StateMachine>(mut config: NodeConfig) -> RaftNode<S> {
+    let refused = RaftNode::<S>::start(config.clone()).await.unwrap_err();
+    config.accept_other_state = Some(other_state(refused));
+    RaftNode::start(config).await.unwrap()
+}
+
+/// Returns the entry that a node's status names as the one after which a member's state has differed.
+pub(super) fn difference<S: StateMachine>(at: &RaftNode<S>, member: u64) -> Option<u64> {
+    let problem = at.status().unwrap().problems.remove(&member)?;
+    let rest = problem.strip_prefix("its state after entry ")?;
+    rest.split(' ').next()?.parse().ok()
 }
 
 #[test]
-fn a_changed_apply_does_not_rewrite_the_log_and_a_reworded_message_is_no_change() {
+fn a_changed_apply_does_not_rewrite_the_log_and_a_reworded_message_takes_one_step() {
     run(async {
         let parent = tempfile::tempdir().unwrap();
         let node = alone(parent.path()).await.unwrap();
         refuse_a_withdrawal(&node).await;
         node.shutdown().await.unwrap();
         for _ in 0..2 {
-            assert_other_state(
-                &alone::<Account<50>>(parent.path()).await.unwrap_err(),
-                false,
-            );
+            other_state(alone::<Account<50>>(parent.path()).await.unwrap_err());
         }
-        let node = alone::<Account<0, true>>(parent.path()).await.unwrap();
-        assert_eq!(node.read(&()).await, Ok(100));
-        node.shutdown().await.unwrap();
         // This rule gives the same state for all that was logged.
         let node = alone::<Account<20>>(parent.path()).await.unwrap();
         assert_eq!(node.read(&()).await, Ok(100));
+        node.shutdown().await.unwrap();
+
+        let mut config = config(1, &[(1, "127.0.0.1:0".into())], parent.path());
+        let index = other_state(alone::<Account<0, true>>(parent.path()).await.unwrap_err());
+        config.accept_other_state = Some(index);
+        let node = RaftNode::<Account<0, true>>::start(config.clone())
+            .await
+            .unwrap();
+        assert!(node.submit(&-130).await.unwrap().is_err());
+        assert_eq!(node.read(&()).await, Ok(100));
+        node.shutdown().await.unwrap();
+        // The option accepts no later difference.
+        other_state(RaftNode::<Account<50>>::start(config).await.unwrap_err());
     });
 }
 
@@ -104,105 +123,201 @@ fn a_node_that_was_idle_before_a_crash_checks_its_replay() {
         let node = alone(parent.path()).await.unwrap();
         refuse_a_withdrawal(&node).await;
         loop {
-            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+            tokio::time::sleep(Duration::from_millis(500)).await;
             copy_directory(parent.path(), crashed.path());
             match alone::<Account<50>>(crashed.path()).await {
                 Ok(early) => early.shutdown().await.unwrap(),
                 // The copy may be torn.
                 Err(NodeError::Directory { .. }) => {}
-                Err(error) => return assert_other_state(&error, false),
+                Err(error) => break _ = other_state(error),
             }
         }
     });
 }
 
-#[test]
-fn a_member_whose_state_differs_from_the_leaders_stops_until_its_program_agrees() {
-    run(async {
+/// The settings of three nodes that node 1 leads.
+pub(super) struct Three {
+    parent: tempfile::TempDir,
+    members: Vec<(u64, String)>,
+}
+
+impl Three {
+    pub(super) fn new() -> Self {
         let (parent, members) = (tempfile::tempdir().unwrap(), addresses(3));
-        let config = |id: u64| config(id, &members[..id as usize], parent.path());
-        let leader = RaftNode::start(config(1)).await.unwrap();
-        let reworded = RaftNode::<Account<0, true>>::start(config(2))
-            .await
-            .unwrap();
-        let changed = RaftNode::<Account<50>>::start(config(3)).await.unwrap();
-        leader.leader_changed(None).await.unwrap();
-        for (id, address) in &members[1..] {
-            leader.add_learner(*id, address).await.unwrap();
+        Three { parent, members }
+    }
+
+    pub(super) fn config(&self, id: u64) -> NodeConfig {
+        config(id, &self.members[..id as usize], self.parent.path())
+    }
+
+    pub(super) async fn start<S: StateMachine>(&self, id: u64) -> RaftNode<S> {
+        RaftNode::start(self.config(id)).await.unwrap()
+    }
+
+    /// Makes the other two voters.
+    pub(super) async fn join<S: StateMachine>(&self, first: &RaftNode<S>) {
+        first.leader_changed(None).await.unwrap();
+        for (id, address) in &self.members[1..] {
+            first.add_learner(*id, address).await.unwrap();
         }
-        refuse_a_withdrawal(&leader).await;
-        assert_other_state(&changed.stopped().await, true);
-        let read = changed.read_local(&()).await;
-        assert!(matches!(read, Err(RequestError::Stopped(_))), "{read:?}");
-        assert_other_state(&changed.shutdown().await.unwrap_err(), true);
-
-        let again = RaftNode::<Account<50>>::start(config(3)).await;
-        assert_other_state(&again.unwrap_err(), true);
-        let corrected = RaftNode::<Account<0>>::start(config(3)).await.unwrap();
-        until(|| corrected.status().unwrap().leader.is_some()).await;
-        assert_eq!(corrected.read(&()).await, Ok(100));
-        assert_eq!(reworded.read(&()).await, Ok(100));
-    });
+        while first.change_membership([1, 2, 3]).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
 }
 
 #[test]
-fn members_that_a_changed_leader_has_stopped_go_on_with_either_program() {
-    type Changed = Account<50>;
+fn a_member_whose_state_differs_takes_the_leaders_while_writes_and_snapshots_go_on() {
     run(async {
-        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(2));
-        let config = |id: u64| config(id, &members[..id as usize], parent.path());
-        let leader = RaftNode::<Changed>::start(config(1)).await.unwrap();
-        let unchanged = RaftNode::<Account<0>>::start(config(2)).await.unwrap();
-        leader.leader_changed(None).await.unwrap();
-        leader.add_learner(2, &members[1].1).await.unwrap();
-        leader.change_membership([1, 2]).await.unwrap();
-        assert_eq!(leader.submit(&-30).await, Ok(Ok(())));
-        let error = unchanged.stopped().await;
+        let three = Three::new();
+        let (leader, same) = (three.start(1).await, three.start::<Account<0>>(3).await);
+        let mut config = three.config(2);
+        config.snapshot_after = 5;
+        let changed = RaftNode::<Account<50>>::start(config).await.unwrap();
+        three.join(&leader).await;
+        refuse_a_withdrawal(&leader).await;
+        let mut balance = 100;
+        while changed.read(&()).await.unwrap() != balance {
+            leader.submit(&1).await.unwrap().unwrap();
+            balance += 1;
+        }
+        let index = difference(&changed, 2).unwrap();
         assert!(
-            error.to_string().contains("the leader's program"),
-            "{error}"
+            (12..=changed.status().unwrap().applied_index).contains(&index),
+            "{index}"
         );
-        assert_other_state(&unchanged.shutdown().await.unwrap_err(), true);
-        let copy = tempfile::tempdir().unwrap();
-        let mut recovered = config(2);
-        copy_directory(&recovered.directory, copy.path());
-        recovered.directory = copy.path().into();
+        let leads = |it: &&RaftNode<_>| it.status().unwrap().leader.is_some_and(|it| it.id != 2);
+        until(|| {
+            [&leader, &same]
+                .iter()
+                .filter(|it| leads(it))
+                .any(|it| difference(it, 2) == Some(index))
+        })
+        .await;
+        assert_eq!((difference(&same, 3), difference(&leader, 1)), (None, None));
 
-        let changed = RaftNode::<Changed>::start(config(2)).await.unwrap();
-        assert_eq!(changed.read(&()).await, Ok(-30));
-        changed.shutdown().await.unwrap();
-        leader.shutdown().await.unwrap();
+        // The copy is stored, and it stays under the next leader.
+        drop((changed, leader));
+        let changed = three.start::<Account<50>>(2).await;
+        assert_eq!(changed.read(&()).await, Ok(balance));
+        assert_eq!(same.read(&()).await, Ok(balance));
+    });
+}
 
-        RaftNode::<Account<0>>::recover(&recovered, &[1])
+/// Starts a node that can take no copy, and so stays in doubt.
+async fn without_copies<S: StateMachine>(mut config: NodeConfig) -> RaftNode<S> {
+    (config.snapshot_bytes_max, config.timeout) = (1, Duration::from_millis(300));
+    RaftNode::start(config).await.unwrap()
+}
+
+async fn assert_in_doubt(node: &RaftNode<Account<50>>) {
+    let read = node.read_local(&()).await;
+    assert!(
+        matches!(&read, Err(RequestError::Unavailable(why)) if why.contains("in doubt")),
+        "{read:?}"
+    );
+    assert!(node.read(&()).await.is_err());
+    let directory = tempfile::tempdir().unwrap();
+    assert!(
+        node.backup_local(directory.path().join("backup"))
             .await
-            .unwrap();
-        let unchanged = RaftNode::<Account<0>>::start(recovered).await.unwrap();
-        assert_eq!(unchanged.read(&()).await, Ok(0));
+            .is_err()
+    );
+}
+
+#[test]
+fn a_state_in_doubt_answers_nothing_across_a_restart_and_hands_over_the_leadership() {
+    run(async {
+        let three = Three::new();
+        let (leader, same) = (three.start(1).await, three.start::<Account<0>>(3).await);
+        let changed = without_copies::<Account<50>>(three.config(2)).await;
+        three.join(&leader).await;
+        refuse_a_withdrawal(&leader).await;
+        until(|| difference(&changed, 2).is_some()).await;
+        assert_in_doubt(&changed).await;
+        changed.shutdown().await.unwrap();
+        let changed = without_copies::<Account<50>>(three.config(2)).await;
+        until(|| changed.status().unwrap().leader.is_some()).await;
+        assert_in_doubt(&changed).await;
+
+        // Of two successors with the same log, the leader chooses the one with the lower ID.
+        leader.shutdown().await.unwrap();
+        assert_eq!(same.submit(&-130).await, Ok(Err("no funds".into())));
+        assert_eq!(same.status().unwrap().leader.unwrap().id, 3);
+        assert_in_doubt(&changed).await;
+        changed.shutdown().await.unwrap();
+        assert_eq!(three.start::<Account<50>>(2).await.read(&()).await, Ok(100));
     });
 }
 
 #[test]
-fn a_state_that_no_program_gives_again_can_be_recovered() {
+fn members_that_are_all_in_doubt_survive_the_loss_of_their_leader() {
+    run(async {
+        let three = Three::new();
+        let leader = three.start(1).await;
+        let second = without_copies::<Account<50>>(three.config(2)).await;
+        let third = without_copies::<Account<50>>(three.config(3)).await;
+        three.join(&leader).await;
+        refuse_a_withdrawal(&leader).await;
+        until(|| difference(&second, 2).and(difference(&third, 3)).is_some()).await;
+        drop(leader);
+        while second.read(&()).await.or(third.read(&()).await) != Ok(-30) {}
+        let leader = three.start::<Account<0>>(1).await;
+        while leader.read(&()).await.unwrap() != -30 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+}
+
+#[test]
+fn the_advice_for_a_changed_replay_takes_the_leaders_state() {
+    run(async {
+        let three = Three::new();
+        let mut nodes = Vec::new();
+        for id in 1..=3 {
+            nodes.push(three.start::<Account<0>>(id).await);
+        }
+        three.join(&nodes[0]).await;
+        refuse_a_withdrawal(&nodes[0]).await;
+        // The last one has no member with the old program left.
+        let mut upgraded = Vec::new();
+        for (id, old) in (1..).zip(nodes) {
+            assert_eq!(old.read(&()).await, Ok(100));
+            old.shutdown().await.unwrap();
+            // A node that has given a copy has a snapshot, so that its replay does not differ.
+            let new = match RaftNode::<Account<50>>::start(three.config(id)).await {
+                Ok(node) if id > 1 => node,
+                _ => accept::<Account<50>>(three.config(id)).await,
+            };
+            assert_eq!(new.read(&()).await, Ok(100), "node {id}");
+            upgraded.push(new);
+        }
+    });
+}
+
+#[test]
+fn a_state_that_no_program_gives_again_is_accepted_and_then_stays() {
     type Unsteady = Account<UNSTEADY>;
     run(async {
-        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(2));
-        let config = |id: u64| config(id, &members[..id as usize], parent.path());
-        let node = RaftNode::<Unsteady>::start(config(1)).await.unwrap();
+        let three = Three::new();
+        let node = three.start::<Unsteady>(1).await;
         assert_eq!(node.submit(&0).await, Ok(Ok(())));
         node.shutdown().await.unwrap();
-        assert_other_state(
-            &RaftNode::<Unsteady>::start(config(1)).await.unwrap_err(),
-            false,
-        );
-
-        RaftNode::<Unsteady>::recover(&config(1), &[])
-            .await
-            .unwrap();
-        let node = RaftNode::<Unsteady>::start(config(1)).await.unwrap();
-        let joiner = RaftNode::<Unsteady>::start(config(2)).await.unwrap();
+        let node = accept::<Unsteady>(three.config(1)).await;
         let balance = node.read(&()).await.unwrap();
-        node.add_learner(2, &members[1].1).await.unwrap();
-        assert_eq!(joiner.read(&()).await, Ok(balance));
+        node.shutdown().await.unwrap();
+
+        let node = three.start::<Unsteady>(1).await;
+        assert_eq!(node.read(&()).await, Ok(balance));
+        let joiner = three.start::<Unsteady>(2).await;
+        node.add_learner(2, &three.members[1].1).await.unwrap();
+        for _ in 0..2 {
+            assert_eq!(node.submit(&0).await, Ok(Ok(())));
+            while joiner.read(&()).await.ok() != node.read(&()).await.ok() {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
     });
 }
 
@@ -257,10 +372,7 @@ fn a_changed_type_that_its_shape_hides_is_refused() {
         let node = alone::<Ledger<u16>>(parent.path()).await.unwrap();
         node.submit(&(Owner("owner 1".into()), 70)).await.unwrap();
         node.shutdown().await.unwrap();
-        assert_other_state(
-            &alone::<Ledger<i32>>(parent.path()).await.unwrap_err(),
-            false,
-        );
+        other_state(alone::<Ledger<i32>>(parent.path()).await.unwrap_err());
         let widened = alone::<Ledger<u32>>(parent.path()).await.unwrap();
         assert_eq!(widened.read(&()).await, Ok(70));
     });

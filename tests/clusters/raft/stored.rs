@@ -56,7 +56,7 @@ impl aqueduct_raft::StateMachine for SignedTally {
     }
 }
 
-/// The tally with an `apply` that adds each amount `FACTOR` times. Only the checksums reveal that.
+/// The tally with an `apply` that adds each amount `FACTOR` times.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 #[serde(transparent)]
 struct Scaled<const FACTOR: i64>(Tally);
@@ -177,20 +177,22 @@ fn upgraded_raft_node_opens_and_its_backup_restores_in_any_build() {
     });
 }
 
+/// The checksums of 0.3.0 have another hash, so the first start takes the replay as it is.
 #[test]
-fn stored_checksums_reveal_a_changed_apply() {
+fn released_checksums_give_way_to_ones_that_reveal_a_changed_apply() {
     let config = |archive: &Archive| NodeConfig::new(1, [(1, "127.0.0.1:0")], archive.path(1));
     run(async move {
         for release in since_0_3() {
-            let [same, changed] = [(); 2].map(|()| Archive::unpack(release, "tally"));
-            assert!(same.log_has(1, "checksums"));
-            let node = RaftNode::<Scaled<1>>::start(config(&same)).await.unwrap();
+            let archive = Archive::unpack(release, "tally");
+            assert!(archive.log_has(1, "checksums"));
+            let node = RaftNode::<Scaled<1>>::start(config(&archive))
+                .await
+                .unwrap();
             assert_eq!(node.read(&Query::Sum).await, Ok(37));
             node.shutdown().await.unwrap();
-            let error = match RaftNode::<Scaled<2>>::start(config(&changed)).await {
-                Ok(node) => node.stopped().await,
-                Err(error) => error,
-            };
+            let error = RaftNode::<Scaled<2>>::start(config(&archive))
+                .await
+                .unwrap_err();
             assert!(matches!(error, NodeError::OtherState { .. }), "{error}");
         }
     });

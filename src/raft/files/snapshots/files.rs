@@ -23,8 +23,8 @@ const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(50);
 pub struct SnapshotDir {
     directory: PathBuf,
     next: AtomicU64,
-    /// The log index of the current snapshot. An older snapshot that finishes later does not
-    /// replace it.
+    /// The lowest log index of a snapshot that may replace the current one. An older snapshot that
+    /// finishes later does not.
     published: Mutex<u64>,
     /// A reader has found the current snapshot to be corrupt.
     is_corrupt: AtomicBool,
@@ -135,14 +135,25 @@ impl SnapshotDir {
     /// Atomically and durably makes this file the current snapshot, unless the current one has a
     /// higher index. A failure stops the node.
     pub fn publish(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
-        self.replace_current(unfinished, index)
+        self.publish_as(unfinished, index, index)
+    }
+
+    /// Like [`SnapshotDir::publish`], but no other snapshot of this index replaces the file. One that
+    /// is being written may be of a state that has since been replaced.
+    pub(crate) fn publish_final(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
+        self.publish_as(unfinished, index, index + 1)
+    }
+
+    /// `next` is the lowest index of a snapshot that may replace this one.
+    fn publish_as(&self, unfinished: &TempFile, index: u64, next: u64) -> io::Result<()> {
+        self.replace_current(unfinished, index, next)
             .inspect_err(|error| {
                 self.failure
                     .set(format!("`{CURRENT}` cannot be written: {error}"));
             })
     }
 
-    fn replace_current(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
+    fn replace_current(&self, unfinished: &TempFile, index: u64, next: u64) -> io::Result<()> {
         unfinished.file.sync_all()?;
         let mut published = self
             .published
@@ -152,7 +163,7 @@ impl SnapshotDir {
             return Ok(());
         }
         fs::rename(&unfinished.path, self.directory.join(CURRENT))?;
-        *published = index;
+        *published = next;
         self.is_corrupt.store(false, Ordering::Relaxed);
         // Only opening the directory can lack a descriptor, so a failed sync is never repeated.
         self.with_descriptor(|| sync_name(&self.directory.join(CURRENT)))

@@ -1,8 +1,9 @@
 //! [`Shape`]: what decides how postcard reads a type. Its encoding is stored and sent.
 
-use serde::{Deserialize, Serialize};
+use std::hash::Hasher;
 
-use crate::machine::audit::mix;
+use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
 
 /// The name of a list whose type drops duplicates, and of any other. Records of 0.2.0 call both `Vec`.
 pub(super) const SET: &str = "Set";
@@ -86,7 +87,9 @@ impl Shape {
         for _ in 0..LAYOUT_LEVELS {
             let hash = |node: &Node| {
                 let parts = node.parts.iter().map(|it| hashes[unwrapped(it.node)]);
-                parts.fold(node.kind as u64, mix)
+                let mut hasher = SipHasher13::new_with_keys(node.kind as u64, 0);
+                parts.for_each(|it: u64| hasher.write(&it.to_le_bytes()));
+                hasher.finish()
             };
             hashes = self.nodes.iter().map(hash).collect();
         }

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::Running;
 use crate::local::{Leader, Members};
 use crate::machine::Response;
+use crate::machine::audit::Audit;
 use crate::node::backup::Backup;
 use crate::node::entry::{Command, Outcome, Stage};
 use crate::node::error::RequestError;
@@ -87,7 +88,8 @@ pub struct NodeStatus {
     pub version: usize,
     /// Why this node cannot replicate to a member, unless another node leads. Under its own ID, a node
     /// reports that it was removed, that its disk has not answered for 5 s, that it cannot store a
-    /// snapshot, or that the cluster knows it at another address.
+    /// snapshot, or that the cluster knows it at another address. A member whose state has differed is
+    /// listed by itself and by the leader, for ten minutes after it has taken a copy.
     pub problems: BTreeMap<u64, String>,
     /// The members that a node without data waits for. The one with the lowest ID waits for those that
     /// have not answered, and the others wait for it to create the cluster, or for a leader to add them.
@@ -145,10 +147,28 @@ impl Running {
     ) -> Result<StateGuard, RequestError> {
         let deadline = sleep(self.config.timeout);
         check.await?;
+        let store = &self.leading.store;
+        let locking = async {
+            if store.doubt().is_some() {
+                // Each read copies its future, so this rare and large part is boxed.
+                Box::pin(self.until_trusted()).await?;
+            }
+            store.state().await.map_err(RequestError::stopped)
+        };
         tokio::select! {
             biased;
-            state = self.leading.store.state() => state.map_err(RequestError::stopped),
-            () = deadline => Err(RequestError::Unavailable("the read timed out".into())),
+            state = locking => state,
+            () = deadline => Err(RequestError::Unavailable(match store.doubt() {
+                Some(_) => "this node's state is in doubt, and it waits for a copy".into(),
+                None => "the read timed out".into(),
+            })),
+        }
+    }
+
+    async fn until_trusted(&self) -> Result<(), RequestError> {
+        tokio::select! {
+            () = self.leading.store.trusted() => Ok(()),
+            () = self.leading.local.stopped() => Err(self.leading.why_stopped()),
         }
     }
 
@@ -159,11 +179,13 @@ impl Running {
         is_current: bool,
     ) -> Boxed<'_, io::Result<u64>> {
         self.runtime.enter(async move {
-            let ready = match is_current {
-                true => self.catch_up(Stage::Bare).await,
-                false => self.leading.check_running(),
-            };
-            ready.map_err(io::Error::other)?;
+            let ready = self.state_after(async {
+                match is_current {
+                    true => self.catch_up(Stage::Bare).await,
+                    false => self.leading.check_running(),
+                }
+            });
+            drop(ready.await.map_err(io::Error::other)?);
             let (store, net) = (self.leading.store.clone(), &self.leading.local.net);
             let founding_id = net.founding_id();
             let saving = tokio::task::spawn_blocking(move || {
@@ -224,7 +246,10 @@ impl Running {
             self.leading.local.members(),
         );
         let data = local.monitor.data().clone();
-        let problems = local.problems().into_iter().map(|it| (it.id, it.text));
+        let differences = self.leading.differences().into_iter();
+        let problems = differences
+            .map(|(id, index)| (id, Audit::describe(index)))
+            .chain(local.problems().into_iter().map(|it| (it.id, it.text)));
         let known_at = members.get_node(&local.id).map(|it| &it.addr);
         let misplaced = known_at
             .filter(|it| leader.is_none() && **it != self.config.members[&local.id])

@@ -1,168 +1,216 @@
-//! Connects the store to its [`Audit`], and stops it at a mismatch.
+//! Connects the store to its [`Audit`]: takes checksums, and gives and takes copies of the state.
 
-use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::fs::File;
+use std::io::{self, Seek};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use aqueduct_rpc::internal::TaskClock;
+use aqueduct_net::system_clock;
+use bytes::Bytes;
+use openraft::RaftLogReader;
+use tokio::sync::watch;
 
-use super::Store;
-use crate::machine::audit::{Audit, Checksum, Digest, Mismatch, Unsaved};
-use crate::node::error::NodeError;
+use super::{Store, has_failed};
+use crate::local::replicated::{Replicated, run_blocking};
+use crate::machine::Machine;
+use crate::machine::audit::{Audit, Checksum, Digest, Sample, Sampler};
+use crate::node::entry::Entry;
 use crate::node::state::State;
 
-pub(in crate::node) struct Auditor {
+/// The longest time for which the clone for a checksum may hold up reads and writes.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+pub(super) struct Auditor {
     /// Lock it after the state, and only on a blocking thread.
-    audit: Mutex<Audit>,
-    /// The layout of each version's state.
-    layouts: Vec<u64>,
-    clock: TaskClock,
-    mismatch: OnceLock<Mismatch>,
+    sampler: Mutex<Sampler>,
+    audit: watch::Sender<Audit>,
 }
 
 impl Auditor {
-    pub(in crate::node) fn new(audit: Audit, layouts: Vec<u64>) -> Self {
+    pub(super) fn new(audit: Audit, index: u64) -> Self {
         Auditor {
-            audit: Mutex::new(audit),
-            layouts,
-            clock: TaskClock::start(),
-            mismatch: OnceLock::new(),
+            sampler: Mutex::new(Sampler::new(index, PAUSE_MAX, system_clock::boot)),
+            audit: watch::Sender::new(audit),
         }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Audit> {
-        self.audit.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn sampler(&self) -> MutexGuard<'_, Sampler> {
+        self.sampler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Checks the state after an entry. After an error, the caller must drop it.
-    pub(super) fn on_applied(&self, audit: &mut Audit, state: &State) -> io::Result<()> {
-        let checked = audit.on_applied(
-            state.applied.index(),
-            || self.clock.now(),
-            || self.digest(state),
-        );
-        checked.map_err(|it| self.fail(it))
-    }
-
-    fn digest(&self, state: &State) -> Option<Digest> {
-        state
-            .machine
-            .digest(*self.layouts.get(state.stage.version())?)
-    }
-
-    fn fail(&self, mismatch: Mismatch) -> io::Error {
-        io::Error::other(NodeError::of_mismatch(
-            *self.mismatch.get_or_init(|| mismatch),
-        ))
+    /// Forgets the samples and checksums of the old state. The caller holds the state's lock.
+    pub(super) fn on_replaced(&self, index: u64) {
+        let mut sampler = self.sampler();
+        sampler.on_replaced(index);
+        self.audit.send_modify(Audit::on_replaced);
     }
 }
 
 impl Store {
-    /// Returns the mismatch that has stopped the state machine, if one has.
-    pub(in crate::node) fn mismatch(&self) -> Option<NodeError> {
-        self.auditor
-            .mismatch
-            .get()
-            .copied()
-            .map(NodeError::of_mismatch)
+    /// Reads or changes the audit.
+    pub(in crate::node) fn audit<T>(&self, work: impl FnOnce(&mut Audit) -> T) -> T {
+        let mut result = None;
+        self.auditor.audit.send_if_modified(|audit| {
+            let before = audit.doubt();
+            result = Some(work(audit));
+            audit.doubt() != before
+        });
+        result.expect("the closure has run")
     }
 
-    /// Checks the state that was read from the directory.
-    pub(in crate::node) async fn check_loaded(self: &Arc<Self>) -> io::Result<()> {
-        self.audit(|auditor, audit, state| {
-            audit.on_loaded(state.applied.index(), || auditor.digest(state))?;
-            Ok(None)
-        })
-        .await
+    /// Returns the entry after which the state differed, while it must answer nothing.
+    pub(in crate::node) fn doubt(&self) -> Option<u64> {
+        self.auditor.audit.borrow().doubt()
     }
 
-    /// Takes a checksum if the node is idle, and stores the new ones. Call it once a second.
-    pub(in crate::node) async fn tick(self: &Arc<Self>) -> io::Result<()> {
-        self.audit(|auditor, audit, state| {
-            audit.on_tick(
-                state.applied.index(),
-                || auditor.clock.now(),
-                || auditor.digest(state),
-            )
-        })
-        .await
+    /// Waits until the state is not in doubt.
+    pub(in crate::node) async fn trusted(&self) {
+        let mut audit = self.auditor.audit.subscribe();
+        drop(audit.wait_for(|it| it.doubt().is_none()).await);
     }
 
-    /// Stores a checksum of the state as it is, so that the next start checks its whole replay.
-    pub(in crate::node) async fn seal(self: &Arc<Self>) -> io::Result<()> {
-        self.audit(|auditor, audit, state| {
-            audit.take_once(
-                state.applied.index(),
-                || auditor.clock.now(),
-                || auditor.digest(state),
-            )?;
-            Ok(audit.unsaved(true))
-        })
-        .await
-    }
-
-    /// Compares this node's checksums with the leader's.
-    pub(in crate::node) async fn compare(
-        self: &Arc<Self>,
-        leader: Vec<Checksum>,
-    ) -> io::Result<()> {
-        self.audit(move |_, audit, state| {
-            audit.compare(&leader, state.applied.index()).map(|()| None)
-        })
-        .await
-    }
-
-    pub(in crate::node) async fn checksums(self: &Arc<Self>) -> Vec<Checksum> {
-        self.with_audit(|it| it.checksums())
-            .await
-            .unwrap_or_default()
-    }
-
-    pub(in crate::node) async fn wants_comparison(self: &Arc<Self>) -> bool {
-        self.with_audit(|it| it.wants_comparison()).await == Some(true)
-    }
-
-    /// Stores what has caused a mismatch, so that a restart does not end it.
-    pub(super) async fn save_mismatch(self: &Arc<Self>) {
-        if self.auditor.mismatch.get().is_some()
-            && let Some(Some(unsaved)) = self.with_audit(|it| it.unsaved(true)).await
-        {
-            // The node stops in any case.
-            let _ = self.log.save_checksums(unsaved).await;
+    /// Stores what has changed in the audit.
+    pub(in crate::node) async fn save_audit(&self, is_last: bool) -> io::Result<()> {
+        match self.audit(|it| it.unsaved(is_last)) {
+            Some(unsaved) => self.log.save_checksum(unsaved).await,
+            None => Ok(()),
         }
     }
 
-    async fn with_audit<T: Send + 'static>(
+    /// Replays the log up to the last run's checksum, before Raft starts. Returns the index of that
+    /// entry if the state differs. `is_comparable` says whether a version's type still has the same values.
+    pub(in crate::node) async fn check_replay(
         self: &Arc<Self>,
-        work: fn(&mut Audit) -> T,
-    ) -> Option<T> {
-        let store = self.clone();
-        tokio::task::spawn_blocking(move || work(&mut store.auditor.lock()))
-            .await
-            .ok()
+        is_comparable: impl FnOnce(usize) -> bool,
+    ) -> io::Result<Option<u64>> {
+        let mut applied = self.state().await?.applied.index();
+        let Some(index) = self
+            .audit(|it| it.earlier_index())
+            .filter(|it| *it >= applied)
+        else {
+            return Ok(None);
+        };
+        // A log that has no entry applied begins at the index 0.
+        let mut next = self.state().await?.applied.last.map_or(0, |_| applied + 1);
+        while applied < index {
+            let entries = self.entries(next, index).await?;
+            next += entries.len() as u64;
+            applied = next - 1;
+            self.apply(entries).await?;
+        }
+        let (state, store) = (self.state().await?, self.clone());
+        if !is_comparable(state.stage.version()) {
+            return Ok(None);
+        }
+        let check = move || Ok(store.audit(|it| it.check_replay(&*state.machine)));
+        Ok((!run_blocking(check).await?).then_some(index))
     }
 
-    /// Runs `work` under the state's lock, and stores its result. A mismatch drops the state.
-    async fn audit(
+    /// Takes the checksum of the sample that `take` returns, if it returns one.
+    pub(in crate::node) async fn take_checksum(
         self: &Arc<Self>,
-        work: impl FnOnce(&Auditor, &mut Audit, &State) -> Result<Option<Unsaved>, Mismatch>
-        + Send
-        + 'static,
+        take: fn(&mut Sampler, u64, &dyn Machine) -> Option<Sample>,
     ) -> io::Result<()> {
         let store = self.clone();
-        let auditing = tokio::task::spawn_blocking(move || {
-            let (auditor, mut slot) = (&store.auditor, store.state.blocking_lock());
-            let state = slot.as_ref().ok_or_else(super::has_failed)?;
-            work(auditor, &mut auditor.lock(), state).map_err(|mismatch| {
-                let error = auditor.fail(mismatch);
-                *slot = None;
-                error
+        run_blocking(move || {
+            let slot = store.state.blocking_lock();
+            let state = slot.as_ref().ok_or_else(has_failed)?;
+            let sample = take(
+                &mut store.auditor.sampler(),
+                state.applied.index(),
+                &*state.machine,
+            );
+            drop(slot);
+            if let Some(checked) = sample.map(Sample::check) {
+                let mut sampler = store.auditor.sampler();
+                if let Some(checksum) = sampler.on_checked(checked) {
+                    store.audit(|it| it.record(checksum));
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Takes a snapshot for another member, and returns it with the state's digest. This blocks.
+    pub(in crate::node) fn give_copy(self: &Arc<Self>) -> io::Result<(Digest, File)> {
+        let state = self.copy()?;
+        let digest = state.machine.duplicate().digest();
+        let file = self.save(state)?;
+        Ok((digest.ok_or(io::ErrorKind::InvalidData)?, file))
+    }
+
+    /// Decodes another member's snapshot, and returns it with the checksum that it has here.
+    pub(in crate::node) async fn read_copy(
+        self: &Arc<Self>,
+        bytes: Bytes,
+    ) -> io::Result<(State, Checksum)> {
+        let store = self.clone();
+        run_blocking(move || {
+            let state = store.format.decode(store.format.verify(&bytes)?)?;
+            drop(bytes);
+            let digest = state.machine.duplicate().digest();
+            let checksum = (
+                state.applied.index(),
+                digest.ok_or(io::ErrorKind::InvalidData)?,
+            );
+            Ok((state, checksum))
+        })
+        .await
+    }
+
+    /// Replaces the state with a copy from an entry that this node has applied, and stores that.
+    ///
+    /// Raft does not notice, because the copy first applies the later entries too.
+    pub(in crate::node) async fn take_copy(self: &Arc<Self>, mut copy: State) -> io::Result<()> {
+        let mut own = self.state().await?;
+        while copy.applied.index() < own.applied.index() {
+            let entries = self.entries(copy.applied.index() + 1, own.applied.index());
+            let (entries, store) = (entries.await?, self.clone());
+            copy = run_blocking(move || {
+                for entry in entries {
+                    let applied = copy.apply(&store.format.versions, entry);
+                    applied.map_err(io::Error::other)?;
+                }
+                Ok(copy)
             })
-        });
-        let audited = auditing.await?;
-        self.save_mismatch().await;
-        match audited? {
-            Some(unsaved) => self.log.save_checksums(unsaved).await,
-            None => Ok(()),
+            .await?;
+        }
+        if copy.applied.last != own.applied.last {
+            return Err(io::Error::other("the copy is from another history"));
+        }
+        let store = self.clone();
+        run_blocking(move || {
+            store.auditor.on_replaced(copy.applied.index());
+            let old = std::mem::replace(&mut *own, copy);
+            drop((own, old));
+            store.save(store.copy()?).map(drop)
+        })
+        .await
+    }
+
+    /// Stores the state as it is, because a replay might give yet another one.
+    pub(in crate::node) async fn keep_state(self: &Arc<Self>) -> io::Result<()> {
+        let store = self.clone();
+        run_blocking(move || store.save(store.copy()?).map(drop)).await
+    }
+
+    /// Makes this state the current snapshot, and returns the file. This blocks.
+    fn save(self: &Arc<Self>, state: State) -> io::Result<File> {
+        let unfinished = self.files.begin()?;
+        let index = self.write_snapshot(state, &unfinished.file)?.index();
+        self.files.publish_final(&unfinished, index)?;
+        let mut file = self.files.duplicate(&unfinished)?;
+        file.rewind().map(|()| file)
+    }
+
+    /// Reads some entries from `first` on, and none after `last`.
+    async fn entries(&self, first: u64, last: u64) -> io::Result<Vec<Entry>> {
+        let mut log = self.log.clone();
+        let entries = log.limited_get_log_entries(first, last + 1).await?;
+        match entries.first().is_some_and(|it| it.log_id.index == first) {
+            true => Ok(entries),
+            false => Err(io::Error::other(format!("the log lacks entry {first}"))),
         }
     }
 }

@@ -14,7 +14,7 @@ use super::depth::too_deep;
 /// A hash of what a value serializes. It detects mistakes, not attacks, and is never stored.
 ///
 /// It ignores the order within maps and sequences, because serde does not tell a set from a list. Of
-/// a string it has only the length, because the string may be the JSON of a `HashMap`.
+/// a string it has only whether it is empty, because a type may normalize its own text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fingerprint(u64);
 
@@ -52,13 +52,13 @@ impl Fingerprint {
         hash.map(Fingerprint).map_err(CodecError::encode)
     }
 
-    /// Checks the result of decoding the value that has this fingerprint.
+    /// Checks the result of decoding the value that has this fingerprint, and returns it.
     ///
     /// # Errors
     /// If decoding has failed, or has given another value.
-    pub fn verify<T: Serialize>(self, decoded: Result<T, impl Display>) -> Result<(), CodecError> {
+    pub fn verify<T: Serialize>(self, decoded: Result<T, impl Display>) -> Result<T, CodecError> {
         let why = match decoded {
-            Ok(value) if Fingerprint::of(&value) == Ok(self) => return Ok(()),
+            Ok(value) if Fingerprint::of(&value) == Ok(self) => return Ok(value),
             Ok(_) => "it decodes as another value".to_owned(),
             Err(error) => error.to_string(),
         };
@@ -217,7 +217,7 @@ impl<'a> ser::Serializer for Hasher<'a> {
     }
 
     fn serialize_str(self, value: &str) -> Result<u64, Error> {
-        self.count(value.len())
+        Ok(self.count(value.len())?.min(1))
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<u64, Error> {

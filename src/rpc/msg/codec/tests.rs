@@ -62,6 +62,24 @@ fn a_variant_after_a_skipped_one_is_refused() {
 }
 
 #[test]
+fn a_type_may_normalize_its_text_but_not_lose_it() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(from = "String")]
+    struct Amount(String);
+
+    impl From<String> for Amount {
+        fn from(text: String) -> Self {
+            Amount(text.trim_start_matches('-').to_owned())
+        }
+    }
+
+    let (zero, lost) = (Amount("-0.00".into()), Amount("-".into()));
+    assert!(Postcard.encode(&zero).is_ok() && Json.encode(&zero).is_ok());
+    assert!(Json.encode(&lost).is_err());
+    assert_refused(lost, "another value");
+}
+
+#[test]
 fn json_refuses_what_it_would_change() {
     let results = [
         Json.encode(&f64::NAN),

@@ -1,5 +1,6 @@
 //! A state machine that a test can hold in the middle of a snapshot, a query or a command.
 
+use std::backtrace::Backtrace;
 use std::cell::RefCell;
 use std::sync::{Arc, Mutex, mpsc};
 
@@ -40,7 +41,10 @@ impl Trap {
 
 /// Returns false if the step must fail.
 fn pass(step: Step) -> bool {
-    let armed = TRAP.with_borrow(|trap| trap.0.lock().unwrap().take_if(|it| it.0 == step));
+    // A checksum encodes, decodes and drops a state too.
+    let is_checksum = || Backtrace::force_capture().to_string().contains("::audit");
+    let is_due = |it: &mut (Step, _)| it.0 == step && !is_checksum();
+    let armed = TRAP.with_borrow(|trap| trap.0.lock().unwrap().take_if(is_due));
     if let Some((_, reached)) = armed {
         let (held, released) = mpsc::channel();
         drop(reached.send(held));
@@ -54,10 +58,7 @@ pub(super) struct Trapped(Journal);
 
 impl Serialize for Trapped {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // A checksum serializes the state too.
-        if !std::any::type_name::<S>().contains("::audit::") {
-            pass(Step::Encode);
-        }
+        pass(Step::Encode);
         self.0.serialize(serializer)
     }
 }
