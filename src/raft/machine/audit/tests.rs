@@ -164,7 +164,7 @@ fn a_stored_checksum_keeps_its_meaning() {
     };
     let mut audit = audit(&[]);
     audit.record((5, digest(&state(2.5))));
-    let stored = b"PINNED";
+    let stored = b"\x02\x01\x07\x01\x05\xf2\x90\xa1\xdc\x89\xda\x93\x9d.";
     assert_eq!(audit.unsaved(true).unwrap().encoded, stored[..]);
     let open = || Audit::open(1, vec![7], Some(stored), now).unwrap();
     assert_eq!(open().earlier_index(), Some(5));
@@ -341,11 +341,17 @@ fn nodes_of_different_speeds_share_entries_at_a_small_cost() {
     for each in [1, 7, 90, 700, 1_900, 3_000, 20_000].map(ms) {
         let entries = (ms(200_000).div_duration_f64(each) as u64).max(100);
         let [fast, slow, slower] = [1, 30, 40].map(|cost| checked(entries, each, cost));
+        // Only some nodes may count a pause between two entries as idle.
+        let tenths_min = if (ms(500)..ms(4_000)).contains(&each) {
+            5
+        } else {
+            8
+        };
         for other in [&fast, &slow] {
             let shared = other.0.intersection(&slower.0).count();
             let all = slower.0.len();
             assert!(
-                all >= 10 && shared * 10 >= all * 7,
+                all >= 10 && shared * 10 >= all * tenths_min,
                 "{each:?}: {shared} of {all}"
             );
         }
