@@ -61,6 +61,8 @@ step_hyper() {
     timeout 900 cargo test "${unoptimized[@]}" -p aqueduct-net --features hyper --lib tokio::hyper:: |
         tee target/ci/hyper.out
     grep -q '^test result: ok. [1-9]' target/ci/hyper.out || fail "no test ran"
+    timeout 900 cargo test --locked --manifest-path examples/ecosystem/Cargo.toml --features sim --lib |
+        grep '^test result: ok. [1-9]'
     local example=(timeout 900 cargo run --locked --manifest-path examples/ecosystem/Cargo.toml
         --features sim --example sim_http)
     "${example[@]}" >target/ci/sim_http.out

@@ -1,6 +1,6 @@
 //! Runs a tokio program in the simulator, on the real transport and in virtual time.
 //!
-//! [`Stream`] and [`Listener`] follow those of `aqueduct::tokio`, so a program changes one import:
+//! [`Stream`] and [`Listener`] follow those of `aqueduct::tokio`, so a program changes only imports:
 //!
 //! ```
 //! # mod aqueduct { pub use aqueduct_net::tokio; pub mod sim { pub use aqueduct_net::sim as tokio; } }
@@ -12,52 +12,73 @@
 //!
 //! A test creates a [`World`], links its hosts, starts a program on each server, and drives the run
 //! with a client. `docs/GUIDE.md` has an example. Each host has a tokio runtime of its own, so
-//! `tokio::spawn`, `tokio::time` and channels work unchanged.
+//! `tokio::spawn`, `tokio::time` and channels work unchanged. [`LogTime`] shows the host and the virtual
+//! time in a log.
 //!
 //! # Addresses
 //!
 //! A host's name resolves to its IPv4 address, as in `"server:6379"`. `localhost` and the loopback
-//! addresses lead to the calling host. As on a real host, other hosts can reach a listener only if it
-//! is bound to `0.0.0.0`, `::` or the host's own address.
+//! addresses lead to the calling host. As on Linux, a listener takes only the connections to the address
+//! that it is bound to, unless that is `0.0.0.0` or `::`.
 //!
 //! # Time
 //!
-//! Computing takes no time, except that a host whose tasks never wait gets 1,024 polls for each
-//! millisecond. tokio does not tell when its next timer is due, so the world looks at an idle host at
-//! growing intervals. A timer can therefore be late by 2% of the time for which all tasks of its host have
-//! been waiting. So can a task that another host wakes through a shared channel. A sleep of a round
-//! duration, such as 250 ms or 5 s, is exact if nothing else happens on its host.
+//! A host's timers fire in the order of their deadlines, and its tasks see the exact time of each. But tokio does
+//! not tell when its next timer is due, so the world looks at an idle host at growing intervals. What a timer's
+//! task sends, or does to another host, can therefore be late by 2% of the time for which all tasks of its host
+//! had been waiting. After a sleep of a round duration, such as 250 ms or 5 s, it is on time. A task that
+//! another host wakes through a shared channel runs before the timers that are still unnoticed.
+//!
+//! `tokio::time::Instant` never goes back on a host, also across a restart. Between hosts it agrees to within
+//! a millisecond, and one more for each restart at the very time that a task has run. It is unrelated to `std::time::Instant`, so do not convert one into the other.
+//!
+//! Computing takes no time, except that a host whose tasks never wait gets 1,024 polls for each millisecond.
+//! As on tokio's paused clock, a sleep of zero at a whole millisecond does not wait.
+//!
+//! Time stands still while `spawn_blocking` or `tokio::fs` works. The run fails if that lasts for about a minute of
+//! real time, so give a worker that waits for jobs a thread of its own. Time does not wait for such a thread.
 //!
 //! # What a seed does not control
 //!
-//! A seed repeats a run exactly, unless the program depends on one of these:
+//! A seed decides what the network does. Two runs still differ if the program, or a library such as tonic,
+//! depends on one of these. `AQUEDUCT_REPEAT=1` [shows](aqueduct_sim::twice) whether it does.
 //!
-//! * The wall clock and `std::time::Instant`. Use `tokio::time::Instant`. A hyper server reads the wall clock
-//!   for its `Date` header, unless the response has one.
-//! * The order of a `HashMap`, or other random numbers of the program's own.
 //! * `select!` without `biased`, if several branches are ready. `watch` channels and `StreamMap` are
-//!   random too.
-//! * Threads, including those of `spawn_blocking` and `tokio::fs`. Virtual time does not wait for them.
+//!   random too. The seed controls them only in a build with `RUSTFLAGS="--cfg tokio_unstable"`.
+//! * The wall clock and `std::time::Instant`. A hyper server reads the wall clock for its `Date` header,
+//!   unless the response has one.
+//! * The order of a `HashMap`, or other random numbers of the program's own.
+//! * Threads, and the order in which blocking tasks end.
 //! * The keys of secure mode. The timing repeats, but the encrypted bytes do not.
 //!
 //! # Differences from `aqueduct::tokio`
 //!
-//! * These types work only in the tasks of their world, and real sockets do not work there.
+//! * These types work only in the tasks of their world. Virtual time does not wait for real sockets.
 //! * Every write is sent at once, as with `nodelay`.
 //! * The addresses of a connect are tried in sequence.
-//! * There is no `Endpoint`, `Socket`, `Connector` or monitor, and no conversion to blocking types.
+//! * There is no `Endpoint`, `Socket` or monitor, and no conversion to blocking types. The adapters for
+//!   axum, hyper and tonic have the same names and features.
+//! * A task may wait for a signal on the first 64 hosts that run one. The world sends none.
 
 mod addresses;
-#[cfg(feature = "axum")]
-mod axum;
 mod listener;
+mod log;
 mod network;
 mod options;
+mod ports;
 mod process;
 mod stream;
 mod world;
 
 // These files are written against the methods that both kinds of stream have.
+#[cfg(feature = "axum")]
+#[allow(clippy::duplicate_mod, reason = "`super::Stream` is another type here")]
+#[path = "tokio/axum.rs"]
+mod axum;
+#[cfg(feature = "hyper")]
+#[allow(clippy::duplicate_mod, reason = "`super::Stream` is another type here")]
+#[path = "tokio/hyper.rs"]
+mod hyper;
 #[allow(clippy::duplicate_mod, reason = "`super::Stream` is another type here")]
 #[path = "tokio/owned.rs"]
 mod owned;
@@ -67,14 +88,30 @@ mod readiness;
 #[allow(clippy::duplicate_mod, reason = "`super::Stream` is another type here")]
 #[path = "tokio/split.rs"]
 mod split;
+#[cfg(feature = "tonic")]
+#[allow(clippy::duplicate_mod, reason = "`super::Stream` is another type here")]
+#[path = "tokio/tonic.rs"]
+mod tonic;
 
 pub use addresses::{ToSocketAddrs, lookup_host};
+#[cfg(feature = "hyper")]
+pub use hyper::Connector;
 pub use listener::Listener;
+pub use log::LogTime;
 pub use network::with_sim;
 pub use owned::{OwnedReadHalf, OwnedWriteHalf, ReuniteError};
 pub use split::{ReadHalf, WriteHalf};
 pub use stream::Stream;
+#[cfg(feature = "tonic")]
+pub use tonic::{Incoming, WithPeerInfo};
 pub use world::World;
+
+#[cfg(feature = "axum")]
+#[doc(no_inline)]
+pub use crate::tokio::PeerAddr;
+#[cfg(any(feature = "axum", feature = "tonic"))]
+#[doc(no_inline)]
+pub use crate::tokio::PeerInfo;
 
 /// The halves of a stream, at the paths that they have in `tokio::net::tcp`.
 pub mod tcp {

@@ -71,6 +71,8 @@ mod endpoint;
 mod futures;
 #[cfg(feature = "hyper")]
 mod hyper;
+#[cfg(all(test, feature = "hyper"))]
+mod hyper_tests;
 mod listener;
 mod lookup;
 mod options;
@@ -86,14 +88,14 @@ mod tls_check;
 #[cfg(feature = "tonic")]
 mod tonic;
 
-#[cfg(feature = "axum")]
-pub use axum::PeerAddr;
 pub use endpoint::Endpoint;
 #[cfg(feature = "hyper")]
 pub use hyper::Connector;
 pub use listener::Listener;
 pub use lookup::{lookup_host, resolvable};
 pub use owned::{OwnedReadHalf, OwnedWriteHalf, ReuniteError};
+#[cfg(feature = "axum")]
+pub use peer_info::PeerAddr;
 #[cfg(any(feature = "axum", feature = "tonic"))]
 pub use peer_info::PeerInfo;
 pub use socket::Socket;

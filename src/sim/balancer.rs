@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 pub(super) struct Balancer {
     address: SocketAddr,
     servers: Vec<SocketAddr>,
-    /// The server of each client address.
-    flows: BTreeMap<SocketAddr, SocketAddr>,
+    /// The server of each client address, by the port that it has sent to.
+    flows: BTreeMap<(SocketAddr, u16), SocketAddr>,
 }
 
 impl Balancer {
@@ -23,11 +23,17 @@ impl Balancer {
 
     /// Rewrites the destination of a client's packet, or the source of a server's.
     pub(super) fn translate(&mut self, from: &mut SocketAddr, to: &mut SocketAddr) {
-        if *to == self.address {
-            let next = self.servers[self.flows.len() % self.servers.len()];
-            *to = *self.flows.entry(*from).or_insert(next);
-        } else if self.flows.get(to) == Some(from) {
-            *from = self.address;
+        if to.ip() == self.address.ip() {
+            let mut next = self.servers[self.flows.len() % self.servers.len()];
+            if to.port() != self.address.port() {
+                next.set_port(to.port());
+            }
+            *to = *self.flows.entry((*from, to.port())).or_insert(next);
+        } else {
+            let is_flow = |port: &u16| self.flows.get(&(*to, *port)) == Some(from);
+            if let Some(port) = [self.address.port(), from.port()].into_iter().find(is_flow) {
+                *from = SocketAddr::new(self.address.ip(), port);
+            }
         }
     }
 }

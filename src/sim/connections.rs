@@ -35,6 +35,14 @@ impl Sim {
 
     /// Sets whether a listening host accepts new connections.
     pub fn set_listening(&mut self, host: HostId, listening: Listening) {
+        for endpoint in self.endpoints(host) {
+            self.set_port_listening(endpoint, listening);
+        }
+    }
+
+    /// Like [`Sim::set_listening`], for one endpoint of a program.
+    #[doc(hidden)]
+    pub fn set_port_listening(&mut self, host: HostId, listening: Listening) {
         let state = &mut self.hosts[host.0];
         if let Some(listener) = &state.listener {
             state.endpoint.set_listening(listening, &listener.config);
@@ -108,7 +116,7 @@ impl Sim {
         if self.hosts[host.0].has_failover {
             self.enable_failover(ConnectionKey(key), &[]);
         }
-        if self.hosts[host.0].ephemeral_ports_start.is_some() {
+        if self.hosts[host.0].runs_program() {
             self.connections[key].sockets.use_own_port();
         }
         self.wake_application(key);
@@ -187,12 +195,13 @@ impl Sim {
 
     /// Returns the connections that a host has accepted, in order.
     pub fn accepted(&self, host: HostId) -> Vec<ConnectionKey> {
-        self.hosts[host.0]
-            .accepted
-            .iter()
-            .copied()
-            .map(ConnectionKey)
-            .collect()
+        let endpoints = self.endpoints(host).into_iter();
+        let accepted = endpoints.flat_map(|it| &self.hosts[it.0].accepted);
+        let mut keys = Vec::from_iter(accepted.copied().map(ConnectionKey));
+        if !self.hosts[host.0].other_ports.is_empty() {
+            keys.sort_unstable();
+        }
+        keys
     }
 
     /// Returns an iterator over all connection ends created so far.
@@ -225,7 +234,10 @@ impl Sim {
 
     /// Returns the numbers of live connections and TIME_WAIT entries of a host.
     pub fn endpoint_len(&self, host: HostId) -> (usize, usize) {
-        let endpoint = &self.hosts[host.0].endpoint;
-        (endpoint.len(), endpoint.time_wait_len())
+        let endpoints = self.endpoints(host).into_iter();
+        endpoints.fold((0, 0), |(live, waiting), it| {
+            let endpoint = &self.hosts[it.0].endpoint;
+            (live + endpoint.len(), waiting + endpoint.time_wait_len())
+        })
     }
 }

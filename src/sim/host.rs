@@ -74,13 +74,15 @@ pub(super) struct Clock {
     /// The maximum delay with which a timer fires.
     late: Duration,
     seed: u64,
+    /// The reading when the resolution last changed, below which the clock does not go.
+    floor: Time,
 }
 
 impl Clock {
     /// Returns the clock's reading at the true time `now`.
     pub(super) fn reading(&self, now: Time) -> Time {
         let step = nanos(self.step).max(1);
-        Time::from_nanos(now.as_nanos() / step * step)
+        Time::from_nanos(now.as_nanos() / step * step).max(self.floor)
     }
 
     /// Returns the time at which a timer fires, if it is set at time `now` for the deadline `at`.
@@ -111,14 +113,16 @@ impl Sim {
     }
 
     /// Sets the resolution of a host's clock, to model systems whose clock advances in steps such
-    /// as 15.6 ms or 1 ms.
+    /// as 15.6 ms or 1 ms. That is the clock of its transport, and not tokio's.
     pub fn set_clock_step(&mut self, host: HostId, step: Duration) {
-        self.hosts[host.0].clock.step = step;
+        let floor = self.clock(host);
+        self.change_host(host, |it| (it.clock.step, it.clock.floor) = (step, floor));
     }
 
-    /// Delays each of a host's timers, as on a busy machine. `late` is the maximum delay.
+    /// Delays each of a host's timers, as on a busy machine. `late` is the maximum delay. The
+    /// timers of tokio stay exact.
     pub fn set_timer_lateness(&mut self, host: HostId, late: Duration) {
-        self.hosts[host.0].clock.late = late;
+        self.change_host(host, |it| it.clock.late = late);
     }
 }
 
@@ -179,6 +183,7 @@ impl Host {
             step: Duration::ZERO,
             late: Duration::ZERO,
             seed: mix(seed ^ fnv1a(name.as_bytes())),
+            floor: Time::ZERO,
         };
         Host {
             name: name.to_owned(),
@@ -206,6 +211,29 @@ impl Host {
             tcp_fault: TcpFault::None,
             has_failover: true,
             accepted: Vec::new(),
+        }
+    }
+
+    /// Returns whether a tokio program runs here.
+    pub(super) fn runs_program(&self) -> bool {
+        self.ephemeral_ports_start.is_some()
+    }
+
+    /// Returns another endpoint of the same machine and process.
+    pub(super) fn sibling(&self, seed: u64, address: SocketAddr) -> Host {
+        let cpu = self.cpu.as_ref().map(|it| Cpu {
+            packet_cost: it.packet_cost,
+            handshake_cost: it.handshake_cost,
+            ..Cpu::default()
+        });
+        Host {
+            process: self.process,
+            clock: self.clock,
+            sends_refused_until: self.sends_refused_until,
+            interface_mtu: self.interface_mtu,
+            inbox: self.inbox.reopened(),
+            cpu,
+            ..Host::new(seed, &self.name, address, (*self.config).clone())
         }
     }
 
@@ -279,6 +307,7 @@ mod tests {
             step,
             late,
             seed: 5,
+            floor: Time::ZERO,
         }
     }
 

@@ -24,6 +24,7 @@ mod programs;
 mod queue;
 mod random;
 mod recording;
+mod repeat;
 mod sockets;
 mod tcp;
 mod trace;
@@ -43,6 +44,7 @@ pub use bottleneck::{Bottleneck, BottleneckId, BottleneckStats, QueueMeter};
 pub use fault::{Corruption, EcnFault, Fate, Loss, Passing, Rejecter};
 pub use link::{Link, LinkStats, Reorder};
 pub use random::Rng;
+pub use repeat::twice;
 pub use tcp::TcpFault;
 pub use trace::{Described, Trace};
 
@@ -190,7 +192,8 @@ impl Sim {
     }
 
     /// Adds a load balancer, and returns its address. It assigns each new UDP flow or TCP
-    /// connection to the next of `servers`. Clients need a link to each of them.
+    /// connection to the next of `servers`. Clients need a link to each of them. Any other port of its
+    /// address leads to the same port of a server.
     ///
     /// # Panics
     /// If `servers` is empty.
@@ -298,7 +301,22 @@ impl Sim {
     }
 
     /// Moves a host to a new port, like a NAT rebinding. Datagrams to the old port are lost.
+    ///
+    /// The listeners of a tokio program keep their ports, as if the NAT forwarded them.
+    ///
+    /// # Panics
+    /// If such a program only listens, so that nothing would change.
     pub fn rebind(&mut self, host: HostId) {
+        let listens = self
+            .endpoints(host)
+            .iter()
+            .any(|it| self.hosts[it.0].listener.is_some());
+        let state = &self.hosts[host.0];
+        assert!(
+            !(state.runs_program() && listens && state.mappings == 0),
+            "a rebinding moves only outgoing connections, and host {:?} has had none",
+            state.name
+        );
         let state = &mut self.hosts[host.0];
         state.rebinds += 1;
         let mut address = state.address;
@@ -306,14 +324,27 @@ impl Sim {
         self.rebind_to(host, address);
     }
 
-    /// Moves a host to another address. Datagrams sent to the old address are lost.
+    /// Moves a host to another address. Datagrams sent to the old address are lost. The listeners of
+    /// a tokio program keep their ports.
     pub fn rebind_to(&mut self, host: HostId, address: SocketAddr) {
-        self.network.unbind(self.hosts[host.0].address);
         for mapped in std::mem::take(&mut self.hosts[host.0].ports).into_keys() {
             self.network.unbind(mapped);
         }
-        self.hosts[host.0].address = address;
-        self.network.bind(address, host);
+        let (old_ip, keeps_ports) = (self.address(host).ip(), self.hosts[host.0].runs_program());
+        for endpoint in self.endpoints(host) {
+            let old = self.address(endpoint);
+            if old.ip() == old_ip {
+                let port = if keeps_ports || endpoint != host {
+                    old
+                } else {
+                    address
+                }
+                .port();
+                self.hosts[endpoint.0].address = SocketAddr::new(address.ip(), port);
+                self.network.unbind(old);
+                self.network.bind(self.address(endpoint), endpoint);
+            }
+        }
     }
 
     /// Suspends a host's process for `time`. Its socket buffer fills up, and its timers fire late.
@@ -327,21 +358,23 @@ impl Sim {
 
     /// Sets how many bytes the socket of a paused or busy host can queue. The default is 8 MiB.
     pub fn set_socket_buffer(&mut self, host: HostId, bytes: usize) {
-        self.hosts[host.0].inbox.bytes_max = bytes;
+        self.change_host(host, |it| it.inbox.bytes_max = bytes);
     }
 
     /// Sets the largest UDP payload that a host can send. The default is 1,472 bytes.
     ///
     /// Larger datagrams fail as with `EMSGSIZE`. In contrast, [`Link::mtu`] drops them silently.
     pub fn set_interface_mtu(&mut self, host: HostId, bytes: usize) {
-        self.hosts[host.0].interface_mtu = bytes;
+        self.change_host(host, |it| it.interface_mtu = bytes);
     }
 
     /// Makes a host's socket reject sends for a while, as if it were full.
     pub fn refuse_sends(&mut self, host: HostId, time: Duration) {
         let until = self.now + time;
-        self.hosts[host.0].sends_refused_until = until;
-        self.network.queue.push(until, SimEvent::Resume { host });
+        for host in self.endpoints(host) {
+            self.hosts[host.0].sends_refused_until = until;
+            self.network.queue.push(until, SimEvent::Resume { host });
+        }
     }
 
     /// Kills a host's process and restarts it at the same address. A listening host listens again.
@@ -356,7 +389,12 @@ impl Sim {
 
     /// Delivers a datagram immediately. `to` is the receiving host, and `from` is the source
     /// address.
+    ///
+    /// # Panics
+    /// If the host runs a tokio program, unless that has only one socket, a listener. Use
+    /// [`Fate::Inject`] then.
     pub fn inject(&mut self, from: SocketAddr, to: HostId, datagram: &[u8]) {
+        let to = self.only_socket(to);
         self.arrive(to, (from, self.address(to)), None, &mut datagram.to_vec());
     }
 
@@ -507,13 +545,21 @@ pub fn seed(default: u64) -> u64 {
 }
 
 /// Yields only `AQUEDUCT_SEED` if it is set, and otherwise consecutive seeds from [`seed`]`(first)`.
+/// With `AQUEDUCT_REPEAT=1`, it yields each [`twice`].
 ///
 /// # Panics
 /// If a variable is not a number.
 pub fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
     let count = from_env::<u64>("AQUEDUCT_SEED").map_or(count, |_| 1);
     let first = seed(first);
-    first..first.saturating_add(count)
+    let seeds = first..first.saturating_add(count);
+    let (once, repeated) = match from_env::<u8>("AQUEDUCT_REPEAT") {
+        Some(1..) if !repeat::is_active() => (None, Some(twice(seeds))),
+        _ => (Some(seeds), None),
+    };
+    once.into_iter()
+        .flatten()
+        .chain(repeated.into_iter().flatten())
 }
 
 fn from_env<T: std::str::FromStr>(name: &str) -> Option<T> {

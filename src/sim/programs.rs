@@ -2,7 +2,8 @@
 //! the end of its process.
 //!
 //! A host has one endpoint. Each further port is therefore a hidden host that shares the links and
-//! the process of its owner.
+//! the process of its owner. Every control of a host must go through [`Sim::endpoints`], and each
+//! lasting one through [`Host::sibling`] too.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -62,18 +63,19 @@ impl Sim {
         if let Some(host) = self.network.host_at(address) {
             return (self.address(host) == address).then_some(host);
         }
-        let mut added = Host::new(self.seed, &state.name, address, (*state.config).clone());
-        (added.process, added.clock) = (state.process, state.clock);
-        added.interface_mtu = state.interface_mtu;
-        let host = HostId(self.hosts.len());
-        if let Process::Paused(until) = added.process {
-            let event = super::SimEvent::Resume { host };
-            self.network.queue.push(until, event);
-        }
-        self.hosts.push(added);
-        self.hosts[owner.0].other_ports.push(host);
-        self.network.add_port(address, host, owner);
-        Some(host)
+        Some(self.add_endpoint(owner, address))
+    }
+
+    /// Adds an endpoint for a loopback address of a host. Its address here belongs to no host.
+    pub fn private_port(&mut self, owner: HostId, port: u16) -> HostId {
+        let number = u16::try_from(self.hosts.len()).expect("at most 65,536 hosts and ports");
+        let [high, low] = number.to_be_bytes();
+        self.add_endpoint(owner, ([198, 19, high, low], port).into())
+    }
+
+    /// Returns the time of the next event.
+    pub fn next_event_at(&self) -> Option<Time> {
+        self.network.queue.next_at()
     }
 
     /// Makes an endpoint refuse new connections.
@@ -114,13 +116,56 @@ impl Sim {
         [&[host][..], &self.hosts[host.0].other_ports].concat()
     }
 
+    /// Changes a setting of a host, at all of its ports.
+    pub(super) fn change_host(&mut self, host: HostId, change: impl Fn(&mut Host)) {
+        for endpoint in self.endpoints(host) {
+            change(&mut self.hosts[endpoint.0]);
+        }
+    }
+
+    /// Returns the endpoint that a datagram for this host can only be meant for.
+    pub(super) fn only_socket(&self, host: HostId) -> HostId {
+        let (state, mut listeners) = (&self.hosts[host.0], self.endpoints(host));
+        listeners.retain(|it| self.hosts[it.0].listener.is_some());
+        match listeners[..] {
+            _ if !state.runs_program() => host,
+            [listener] if state.mappings == 0 => listener,
+            _ => panic!(
+                "host {:?} has no single socket to inject into; use `Fate::Inject`",
+                state.name
+            ),
+        }
+    }
+
+    fn add_endpoint(&mut self, owner: HostId, address: SocketAddr) -> HostId {
+        let (added, host) = (
+            self.hosts[owner.0].sibling(self.seed, address),
+            HostId(self.hosts.len()),
+        );
+        let paused_until = match added.process {
+            Process::Paused(until) => until,
+            Process::Running | Process::Dead => Time::ZERO,
+        };
+        for at in [paused_until, added.sends_refused_until] {
+            if at > self.now {
+                self.network
+                    .queue
+                    .push(at, super::SimEvent::Resume { host });
+            }
+        }
+        self.hosts.push(added);
+        self.hosts[owner.0].other_ports.push(host);
+        self.network.add_port(address, host, owner);
+        host
+    }
+
     /// Ends a host's process, and then passes each of its endpoints to `then`.
     pub(super) fn end_process(&mut self, host: HostId, then: fn(&mut Host)) {
         for endpoint in self.endpoints(host) {
             self.drop_connections(endpoint);
             then(&mut self.hosts[endpoint.0]);
         }
-        if self.hosts[host.0].ephemeral_ports_start.is_some() {
+        if self.hosts[host.0].runs_program() {
             self.ended_programs.insert(host);
         }
     }

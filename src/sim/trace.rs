@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use aqueduct_proto::time::Time;
+use aqueduct_proto::wire::{self, Kind};
 
-use super::HostId;
 use super::random::{FNV_OFFSET_BASIS, fnv1a_extend};
+use super::{HostId, repeat};
 
 /// The number of bytes kept of each datagram, enough for the base header and most of an ACK block.
 const KEPT_BYTES: usize = 64;
@@ -23,6 +24,8 @@ pub struct Trace {
     count: u64,
     last: VecDeque<Record>,
     keep: usize,
+    /// Whether its records are [compared](super::twice) with those of another run.
+    is_compared: bool,
 }
 
 /// Whether a record describes the sending or the delivery of a datagram.
@@ -34,13 +37,23 @@ pub(super) enum Step {
 
 /// One line of a trace.
 #[derive(Clone, Copy, Debug)]
-struct Record {
+pub(super) struct Record {
     at: Time,
     step: Step,
     from: HostId,
     to: HostId,
     len: usize,
     head: [u8; KEPT_BYTES],
+    /// Whether it is compared, and its bytes depend on no key.
+    is_plain: bool,
+}
+
+impl Record {
+    /// Returns what two runs with the same seed agree in.
+    pub(super) fn repeatable(&self) -> impl PartialEq {
+        let head = self.is_plain.then(|| &self.head[..HASHED_BYTES]);
+        (self.at, self.step, self.from, self.to, self.len, head)
+    }
 }
 
 impl Trace {
@@ -50,6 +63,7 @@ impl Trace {
             count: 0,
             last: VecDeque::new(),
             keep: 40,
+            is_compared: repeat::is_active(),
         }
     }
 
@@ -82,23 +96,34 @@ impl Trace {
         self.hash = fnv1a_extend(self.hash, &fixed);
         self.hash = fnv1a_extend(self.hash, &bytes[..seen.min(HASHED_BYTES)]);
         self.count += 1;
-        if self.keep == 0 {
+        if self.keep == 0 && !self.is_compared {
             return;
-        }
-        if self.last.len() >= self.keep {
-            self.last.pop_front();
         }
         let mut head = [0; KEPT_BYTES];
         head[..seen].copy_from_slice(&bytes[..seen]);
-        self.last.push_back(Record {
+        let record = Record {
             at,
             step,
             from,
             to,
             len: bytes.len(),
             head,
-        });
+            is_plain: self.is_compared && is_plain(bytes),
+        };
+        self.last.push_back(record);
+        while self.last.len() > self.keep {
+            self.last.pop_front();
+        }
+        if self.is_compared {
+            repeat::on_event(record);
+        }
     }
+}
+
+/// Returns false for an encrypted packet, and for the kinds that carry a TLS handshake.
+fn is_plain(bytes: &[u8]) -> bool {
+    let kind = wire::peek(bytes).map(|header| header.kind);
+    !matches!(kind, Ok(Kind::Syn | Kind::SynAck | Kind::Dgram)) && wire::integrity::is_intact(bytes)
 }
 
 impl fmt::Display for Trace {

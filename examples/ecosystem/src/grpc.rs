@@ -10,6 +10,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use aqueduct::dual;
+#[cfg(all(test, feature = "sim"))]
+use aqueduct::sim::tokio::{Connector, Incoming, Listener};
+#[cfg(not(all(test, feature = "sim")))]
 use aqueduct::tokio::{Connector, Incoming, Listener};
 use bytes::{Buf, BufMut};
 use futures_util::{Stream, StreamExt, stream};
@@ -181,4 +184,40 @@ pub async fn call_over(channel: Channel, addr: SocketAddr) -> Result<(), Error> 
 async fn is_ready<T: GrpcService<Body>>(grpc: &mut tonic::client::Grpc<T>) -> Result<(), Error> {
     grpc.ready().await.map_err(Into::into)?;
     Ok(())
+}
+
+#[cfg(all(test, feature = "sim"))]
+mod tests {
+    use std::time::Duration;
+
+    use aqueduct::sim::tokio::World;
+    use aqueduct::sim::{Link, Loss, seeds};
+
+    use super::*;
+
+    #[test]
+    fn calls_succeed_on_a_simulated_link_with_loss() {
+        for seed in seeds(1, 10) {
+            let mut world = World::new(seed);
+            let (client, server) = (world.add_host("client"), world.add_host("server"));
+            let link = Link::new().delay(Duration::from_millis(40));
+            world.link(client, server, link.loss(Loss::random(0.2)));
+            world.start(server, async || {
+                serve(Listener::bind("0.0.0.0:50051").await?).await
+            });
+            let caller = world.address(client);
+            let called = world.block_on(client, async move {
+                let endpoint = Endpoint::from_static("http://server:50051");
+                call_over(
+                    endpoint
+                        .connect_with_connector(Connector::default())
+                        .await?,
+                    caller,
+                )
+                .await
+            });
+            called.unwrap();
+            assert!(world.link_stats(server, client).lost > 0, "seed {seed}");
+        }
+    }
 }

@@ -96,8 +96,3 @@ impl<T: ToSocketAddrs + ?Sized> ToSocketAddrs for &T {
         T::resolve(self, sim)
     }
 }
-
-/// Returns an address as a host sees it that talks to itself.
-pub(super) fn on_loopback(address: SocketAddr) -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, address.port()).into()
-}

@@ -13,13 +13,12 @@ use aqueduct_sim::{HostId, Io};
 use tokio::task::coop;
 
 use super::Stream;
-use super::addresses::{ToSocketAddrs, lookup_host, on_loopback};
+use super::addresses::{ToSocketAddrs, lookup_host};
 use super::network::{Backlog, Network, WorldId};
+use super::ports::source_for;
 use crate::connect::no_address;
 use crate::error::invalid;
 
-/// The ports that a bind to port 0 chooses from.
-const FREE_PORTS: std::ops::Range<u16> = 30_000..40_000;
 const RESET: Linger = Linger::For(Duration::ZERO);
 
 /// A server socket on a simulated host, like [`crate::tokio::Listener`].
@@ -80,6 +79,9 @@ impl Listener {
         let budget = ready!(coop::poll_proceed(cx));
         let accepted = Network::of(self.world, |network, host| {
             let mut waiting = network.waiting.borrow_mut();
+            if waiting.is_deferred(host, cx.waker()) {
+                return Ok(Poll::Pending);
+            }
             let backlog = waiting.listeners.get_mut(&self.port);
             let backlog =
                 backlog.ok_or_else(|| io::Error::other("the listener's host was killed"))?;
@@ -89,11 +91,22 @@ impl Listener {
                 return Ok(Poll::Pending);
             };
             if was_full {
-                network.sim.set_listening(self.port, Listening::Yes);
+                network.sim.set_port_listening(self.port, Listening::Yes);
             }
-            let local = network.sim.address(self.port);
-            let ends = match local.ip() == peer.ip() {
-                true => [local, peer].map(on_loopback),
+            let public = network.sim.address(self.port);
+            let local = if self.local.ip().is_loopback() {
+                self.local
+            } else {
+                public
+            };
+            let ends = match network.is_own(backlog.host, peer.ip()) {
+                true => {
+                    let dialed = network.dialed.get(&peer).copied().unwrap_or(local);
+                    [
+                        dialed,
+                        SocketAddr::new(source_for(dialed.ip()), peer.port()),
+                    ]
+                }
                 false => [local, peer],
             };
             let stream = Stream::new(self.world, key, ends, self.nodelay);
@@ -120,29 +133,16 @@ fn bind(
     addr: SocketAddr,
     config: &Config,
 ) -> io::Result<Listener> {
-    let (sim, ip) = (&mut network.sim, addr.ip());
-    if !ip.is_unspecified() && !ip.is_loopback() && ip != sim.address(host).ip() {
-        let why = format!("{ip} is not the address of host {:?}", sim.name(host));
-        return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, why));
-    }
-    let mut waiting = network.waiting.borrow_mut();
-    let mut free = |number| {
-        sim.port(host, number)
-            .filter(|it| !waiting.listeners.contains_key(it))
-    };
-    let port = match addr.port() {
-        0 => FREE_PORTS.into_iter().find_map(free),
-        number => free(number),
-    };
-    let port = port.ok_or(io::ErrorKind::AddrInUse)?;
+    let (port, local) = network.reserve(host, addr)?;
+    let sim = &mut network.sim;
     let backlog = Backlog {
         host,
-        is_loopback: ip.is_loopback(),
+        bound: local,
         limit: sim.endpoint_config(host).backlog(),
         queue: Default::default(),
         acceptors: Default::default(),
     };
-    waiting.listeners.insert(port, backlog);
+    network.waiting.borrow_mut().listeners.insert(port, backlog);
     let waiting = network.waiting.clone();
     sim.listen(port, config.clone(), move || {
         let (waiting, mut is_queued) = (waiting.clone(), false);
@@ -158,7 +158,7 @@ fn bind(
     Ok(Listener {
         world: network.id,
         port,
-        local: SocketAddr::new(ip, sim.address(port).port()),
+        local,
         nodelay: config.nodelay(),
     })
 }

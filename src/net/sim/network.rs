@@ -26,6 +26,10 @@ pub(super) struct Network {
     pub(super) sim: Sim,
     /// The simulator's applications have a clone, through which they wake the tasks.
     pub(super) waiting: Rc<RefCell<Waiting>>,
+    /// The endpoint of each loopback address that a host has used.
+    pub(super) loopback_ports: BTreeMap<(HostId, SocketAddr), HostId>,
+    /// The address that each port has last dialed on its own host.
+    pub(super) dialed: BTreeMap<SocketAddr, SocketAddr>,
 }
 
 #[derive(Default)]
@@ -37,6 +41,10 @@ pub(super) struct Waiting {
     pub(super) full: Vec<HostId>,
     /// The hosts that have a woken task.
     pub(super) woken: BTreeSet<HostId>,
+    /// The wakeups that wait until their host's clock has caught up with their cause.
+    pub(super) deferred: BTreeMap<HostId, Vec<Waker>>,
+    /// The host whose clock has caught up, while it runs.
+    pub(super) current: Option<HostId>,
 }
 
 /// The tasks that wait for one connection or listener, and their hosts.
@@ -46,7 +54,7 @@ pub(super) struct Waiters(Vec<(HostId, Waker)>);
 /// The connections that wait for `accept`.
 pub(super) struct Backlog {
     pub(super) host: HostId,
-    pub(super) is_loopback: bool,
+    pub(super) bound: SocketAddr,
     pub(super) limit: usize,
     pub(super) queue: VecDeque<(ConnectionKey, SocketAddr)>,
     pub(super) acceptors: Waiters,
@@ -58,19 +66,39 @@ impl Waiters {
             self.0.push((host, waker.clone()));
         }
     }
-
-    fn wake(&mut self, woken: &mut BTreeSet<HostId>) {
-        for (host, waker) in self.0.drain(..) {
-            woken.insert(host);
-            waker.wake();
-        }
-    }
 }
 
 impl Waiting {
+    /// Returns whether a task must not see its socket yet, because that has changed after the time that
+    /// its host's clock shows.
+    pub(super) fn is_deferred(&self, host: HostId, waker: &Waker) -> bool {
+        let deferred = self.deferred.get(&host);
+        deferred.is_some_and(|all| all.iter().any(|it| it.will_wake(waker)))
+    }
+
+    /// Lets a host's tasks see the present.
+    pub(super) fn on_caught_up(&mut self, host: HostId) {
+        self.current = Some(host);
+        self.deferred
+            .remove(&host)
+            .into_iter()
+            .flatten()
+            .for_each(Waker::wake);
+    }
+
+    fn wake(&mut self, waiters: Waiters) {
+        for (host, waker) in waiters.0 {
+            self.woken.insert(host);
+            match self.current == Some(host) {
+                true => waker.wake(),
+                false => self.deferred.entry(host).or_default().push(waker),
+            }
+        }
+    }
+
     pub(super) fn on_changed(&mut self, key: ConnectionKey) {
-        if let Some(mut waiters) = self.connections.remove(&key) {
-            waiters.wake(&mut self.woken);
+        if let Some(waiters) = self.connections.remove(&key) {
+            self.wake(waiters);
         }
     }
 
@@ -85,9 +113,10 @@ impl Waiting {
             return false;
         };
         backlog.queue.push_back((key, peer));
-        backlog.acceptors.wake(&mut self.woken);
+        let acceptors = std::mem::take(&mut backlog.acceptors);
         self.full
             .extend((backlog.queue.len() > backlog.limit).then_some(port));
+        self.wake(acceptors);
         true
     }
 }
@@ -99,6 +128,8 @@ impl Network {
             id: WorldId(WORLDS.fetch_add(1, Ordering::Relaxed)),
             sim: Sim::new(seed),
             waiting: Rc::default(),
+            loopback_ports: BTreeMap::new(),
+            dialed: BTreeMap::new(),
         }
     }
 

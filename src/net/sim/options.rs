@@ -159,6 +159,11 @@ impl Stream {
         self.inspect(|io| io.connection().datagram_len_max())
     }
 
+    #[cfg(any(feature = "axum", feature = "tonic"))]
+    pub(super) fn peer_info(&self) -> super::PeerInfo {
+        super::PeerInfo::new(self.peer(), self.tls_info())
+    }
+
     fn inspect<T>(&self, read: impl FnOnce(&mut Io<'_>) -> T) -> T {
         self.with(read).unwrap_or_else(|error| panic!("{error}"))
     }

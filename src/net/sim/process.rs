@@ -1,54 +1,116 @@
 //! [`Process`]: the tokio runtime of one host, whose clock follows the simulator's.
 //!
 //! Each host needs its own runtime, because that is the only way to know and to drop the tasks that its
-//! program spawns. A paused clock cannot go back, and tokio does not tell its next deadline. So the
-//! world advances each clock only to the present, and looks whether a task has become ready.
+//! program spawns. A paused clock cannot go back, and tokio does not tell its next deadline. So a host's
+//! clock lags behind the world's. Whenever the world looks at the host, the clock catches up from one
+//! timer to the next, and each of their tasks runs at its own time.
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::sync::Once;
-use std::task::Poll;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, Once};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::log;
 
 /// The most times that a host polls its tasks without time passing.
 const POLLS_MAX: usize = 1_024;
 /// The time between two looks at a host is at most its idle time divided by this.
 const LATENESS_DIVISOR: u64 = 50;
+/// tokio's timers fire at whole multiples of this.
+const TICK: Duration = Duration::from_millis(1);
 
 thread_local! {
     /// The last panic of this thread.
     static PANIC: Cell<Option<String>> = const { Cell::new(None) };
 }
 
+/// How a process starts.
+pub(super) struct Settings {
+    /// What its clock reads at the world's time zero, unless that is between two of its ticks.
+    pub(super) zero: Instant,
+    /// Whether it has tokio's I/O driver, which signals need.
+    pub(super) has_io: bool,
+    #[cfg_attr(not(tokio_unstable), expect(dead_code, reason = "tokio takes no seed"))]
+    pub(super) seed: u64,
+}
+
 pub(super) struct Process {
-    runtime: LocalRuntime,
-    /// The runtime's timers fire at whole milliseconds after this time.
-    started_at: Time,
-    /// The reading of the runtime's clock.
-    clock: Time,
-    /// The first such millisecond since a task last ran.
+    /// It is `None` only while it is dropped.
+    runtime: Option<LocalRuntime>,
+    clock: Clock,
+    /// The threads of `spawn_blocking`, which end as soon as they are idle.
+    threads: Arc<AtomicUsize>,
+    /// Whether blocking work has kept the clock from catching up.
+    pub(super) is_behind: bool,
+}
+
+struct Clock {
+    /// What the runtime's clock reads at the world's time zero. Its ticks are the world's whole milliseconds.
+    zero: Instant,
+    /// The world's time to which the runtime's clock has advanced.
+    now: Time,
+    /// The first tick since a task last ran.
     idle_since: Time,
+    /// Whether tasks were still ready when they last had to stop.
+    is_spinning: bool,
+    /// It is woken when the runtime has advanced its clock by itself.
+    on_unpark: Arc<Mutex<Option<Waker>>>,
 }
 
 impl Process {
-    pub(super) fn start(now: Time) -> Self {
+    pub(super) fn start(now: Time, settings: &Settings) -> Self {
         record_panics();
-        let mut builder = Builder::new_current_thread();
+        let (mut builder, threads) = (Builder::new_current_thread(), Arc::<AtomicUsize>::default());
         // See `run_ready_tasks`.
         builder.event_interval(1).global_queue_interval(1);
-        let runtime = builder
-            .enable_time()
-            .start_paused(true)
-            .build_local(LocalOptions::default());
+        builder.enable_time().start_paused(true);
+        if settings.has_io {
+            builder.enable_io();
+        }
+        #[cfg(tokio_unstable)]
+        builder.rng_seed(tokio::runtime::RngSeed::from_bytes(
+            &settings.seed.to_le_bytes(),
+        ));
+        let (started, ended) = (threads.clone(), threads.clone());
+        // Unlike `on_thread_start`, this is called before `spawn_blocking` returns.
+        builder.thread_name_fn(move || format!("blocking-{}", started.fetch_add(1, SeqCst)));
+        builder.on_thread_stop(move || _ = ended.fetch_sub(1, SeqCst));
+        builder.thread_keep_alive(Duration::ZERO);
+        let on_unpark = Arc::<Mutex<Option<Waker>>>::default();
+        let waiting = on_unpark.clone();
+        builder.on_thread_unpark(move || {
+            let waker = waiting.lock().ok().and_then(|mut it| it.take());
+            waker.into_iter().for_each(Waker::wake);
+        });
+        let runtime = builder.build_local(LocalOptions::default());
+        let runtime = runtime.unwrap_or_else(|it| panic!("cannot start a simulated host: {it}"));
+        let zero = runtime.block_on(async {
+            let built = Instant::now();
+            let ticks = (settings.zero - built).as_nanos().div_ceil(TICK.as_nanos());
+            let lead = Duration::from_millis(ticks as u64);
+            tokio::time::advance(lead + (now - Time::ZERO)).await;
+            built + lead
+        });
+        let clock = Clock {
+            zero,
+            now,
+            idle_since: tick_from(now),
+            is_spinning: false,
+            on_unpark,
+        };
         Process {
-            runtime: runtime.expect("a runtime without I/O needs no resources"),
-            started_at: now,
-            clock: now,
-            idle_since: now,
+            runtime: Some(runtime),
+            clock,
+            threads,
+            is_behind: false,
         }
     }
 
@@ -56,34 +118,156 @@ impl Process {
         &self,
         future: F,
     ) -> JoinHandle<F::Output> {
-        self.runtime.spawn_local(future)
+        self.runtime().spawn_local(future)
     }
 
-    /// Advances the clock, and runs the tasks until they all wait.
+    /// Fires the timers before `now` in order, and runs their tasks. Blocking work stops that early.
+    /// Returns whether a task has run.
     ///
     /// # Errors
     /// The message of a panic, which tokio has caught.
-    pub(super) fn run(&mut self, now: Time) -> Result<(), String> {
-        let elapsed = now - std::mem::replace(&mut self.clock, now);
-        PANIC.take();
-        if self.runtime.block_on(run_ready_tasks(elapsed)) {
-            let millis = (now - self.started_at).as_nanos().div_ceil(1_000_000);
-            self.idle_since = self.started_at + Duration::from_millis(millis as u64);
+    pub(super) fn catch_up(&mut self, now: Time) -> Result<bool, String> {
+        // The world's time begins at the first tick.
+        let last_tick = tick_from(now) - TICK;
+        // A task that another host has woken must not run at an earlier time.
+        if !self.is_behind && (self.clock.now >= last_tick || self.has_woken_task()) {
+            return Ok(false);
         }
-        PANIC.take().map_or(Ok(()), Err)
+        let (threads, was_behind) = (self.threads.clone(), self.is_behind);
+        let ran = self.block_on(async |clock| {
+            let mut end = pin!(sleep_until(clock.instant(last_tick)));
+            let mut has_run = was_behind && clock.run_ready_tasks(clock.now).await;
+            while clock.now < last_tick && threads.load(SeqCst) == 0 {
+                let next = clock.next_stop(end.as_mut(), last_tick).await;
+                has_run |= clock.run_ready_tasks(next).await;
+            }
+            has_run
+        });
+        self.is_behind = self.clock.now < last_tick || self.has_blocking_work();
+        ran
+    }
+
+    /// Advances the clock at once, and runs the tasks until they all wait. Returns whether one has run.
+    ///
+    /// # Errors
+    /// As [`Process::catch_up`].
+    pub(super) fn run(&mut self, now: Time) -> Result<bool, String> {
+        self.is_behind = false;
+        self.block_on(async |clock| clock.run_ready_tasks(now).await)
+    }
+
+    /// Returns the world's time that the clock shows.
+    pub(super) fn now(&self) -> Time {
+        self.clock.now
     }
 
     /// Returns when to run next, in case a timer has fired. Returns `None` if there is no task.
     pub(super) fn next_look(&self) -> Option<Time> {
-        if self.runtime.metrics().num_alive_tasks() == 0 {
+        let Clock {
+            now, idle_since, ..
+        } = self.clock;
+        if self.runtime().metrics().num_alive_tasks() == 0 {
             return None;
-        } else if self.clock < self.idle_since {
-            return Some(self.idle_since);
+        } else if now < idle_since {
+            return Some(idle_since);
         }
-        let idle = (self.clock - self.idle_since).as_millis() as u64;
+        let idle = (now - idle_since).as_millis() as u64;
         let step = round_down(idle / LATENESS_DIVISOR);
-        Some(self.idle_since + Duration::from_millis((idle / step + 1) * step))
+        Some(idle_since + Duration::from_millis((idle / step + 1) * step))
     }
+
+    /// Returns whether a task has been woken since the last run.
+    pub(super) fn has_woken_task(&self) -> bool {
+        !self.clock.is_spinning && self.runtime().metrics().global_queue_depth() > 0
+    }
+
+    pub(super) fn has_blocking_work(&self) -> bool {
+        self.threads.load(SeqCst) > 0
+    }
+
+    /// Returns the least [`Settings::zero`] with which a later process's clock does not go back.
+    pub(super) fn zero_after(&self, now: Time) -> Instant {
+        self.clock.zero - (now.max(self.clock.idle_since) - self.clock.idle_since).min(TICK)
+    }
+
+    fn block_on(&mut self, run: impl AsyncFnOnce(&mut Clock) -> bool) -> Result<bool, String> {
+        let runtime = self.runtime.as_ref().expect("the process is not dropped");
+        PANIC.take();
+        let has_run = runtime.block_on(run(&mut self.clock));
+        PANIC.take().map_or(Ok(has_run), Err)
+    }
+
+    fn runtime(&self) -> &LocalRuntime {
+        self.runtime.as_ref().expect("the process is not dropped")
+    }
+}
+
+impl Drop for Process {
+    /// A kill does not wait for the threads of `spawn_blocking`.
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Clock {
+    fn instant(&self, time: Time) -> Instant {
+        self.zero + (time - Time::ZERO)
+    }
+
+    /// Returns the next time at which a timer may be due. `end` is a timer for `last_tick`.
+    async fn next_stop(&self, mut end: Pin<&mut Sleep>, last_tick: Time) -> Time {
+        let next_tick = tick_from(self.now + Duration::from_nanos(1));
+        if self.is_spinning || next_tick == last_tick {
+            return next_tick;
+        }
+        // An idle runtime advances its paused clock towards its next timer.
+        let mut has_waited = false;
+        poll_fn(|cx| {
+            if std::mem::replace(&mut has_waited, true) || end.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(());
+            }
+            *self.on_unpark.lock().expect("no holder panics") = Some(cx.waker().clone());
+            Poll::Pending
+        })
+        .await;
+        Time::ZERO + (Instant::now() - self.zero)
+    }
+
+    /// Advances the clock to `now`, and returns whether any task has run.
+    ///
+    /// The runtime polls one task between two polls of this future, in the order in which they became
+    /// ready, and then fires its timers. So no task is ready if a new one finishes at once.
+    async fn run_ready_tasks(&mut self, now: Time) -> bool {
+        log::set_time(now);
+        let mut advancing = pin!(tokio::time::advance(self.instant(now) - Instant::now()));
+        // The first poll moves the clock. The rest only yields, and so could hide a task.
+        let _ = poll_fn(|cx| Poll::Ready(advancing.as_mut().poll(cx))).await;
+        let mut polls = 0;
+        for round in 0.. {
+            let (marker, before) = (tokio::spawn(async {}), polls);
+            next_poll().await;
+            while !marker.is_finished() {
+                polls += 1;
+                next_poll().await;
+            }
+            // The timers have fired only after the first round.
+            if (polls == before && round > 0) || polls >= POLLS_MAX {
+                break;
+            }
+        }
+        (self.now, self.is_spinning) = (now, polls >= POLLS_MAX);
+        if polls > 0 {
+            self.idle_since = tick_from(now);
+        }
+        polls > 0
+    }
+}
+
+/// Returns the first tick at or after a time.
+fn tick_from(time: Time) -> Time {
+    Time::from_millis((time - Time::ZERO).as_nanos().div_ceil(TICK.as_nanos()) as u64)
 }
 
 /// Returns the largest of 1, 2, 5, 10, 20 and so on that does not exceed `number`, and at least 1.
@@ -96,30 +280,7 @@ fn round_down(number: u64) -> u64 {
         .unwrap_or(unit)
 }
 
-/// Returns whether any task has run.
-///
-/// The runtime polls one task between two polls of this future, in the order in which they became
-/// ready, and then fires its timers. So no task is ready if a new one finishes at once.
-async fn run_ready_tasks(elapsed: Duration) -> bool {
-    let mut advancing = std::pin::pin!(tokio::time::advance(elapsed));
-    // The first poll moves the clock. The rest only yields, and so could hide a task.
-    let _ = poll_fn(|cx| Poll::Ready(advancing.as_mut().poll(cx))).await;
-    let mut polls = 0;
-    for round in 0.. {
-        let (marker, before) = (tokio::spawn(async {}), polls);
-        next_poll().await;
-        while !marker.is_finished() {
-            polls += 1;
-            next_poll().await;
-        }
-        // The timers have fired only after the first round.
-        if (polls == before && round > 0) || polls >= POLLS_MAX {
-            break;
-        }
-    }
-    polls > 0
-}
-
+/// Lets the runtime poll one task and its drivers, without advancing the clock.
 async fn next_poll() {
     let mut has_waited = false;
     poll_fn(|cx| match std::mem::replace(&mut has_waited, true) {

@@ -17,8 +17,9 @@ use bytes::BufMut;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop;
 
-use super::addresses::{ToSocketAddrs, lookup_host, on_loopback};
+use super::addresses::{ToSocketAddrs, lookup_host};
 use super::network::{Network, WorldId};
+use super::ports::source_for;
 use crate::close::{CloseError, Closed};
 use crate::connect::no_address;
 use crate::copy::STEP_MAX;
@@ -40,6 +41,10 @@ pub struct Stream {
     pub(super) read: Direction,
     pub(super) write: Direction,
     options: Mutex<Options>,
+    #[cfg(feature = "hyper")]
+    pub(super) is_http2: bool,
+    #[cfg(feature = "hyper")]
+    pub(super) tls_check: crate::tokio::TlsCheck,
 }
 
 /// The options that the connection does not keep.
@@ -79,7 +84,19 @@ impl Stream {
         Err(last)
     }
 
+    #[cfg(feature = "hyper")]
+    pub(super) async fn connect_shared<A: ToSocketAddrs>(
+        addr: A,
+        config: std::sync::Arc<Config>,
+    ) -> io::Result<Stream> {
+        Stream::connect_with(addr, &config).await
+    }
+
     async fn connect_one(peer: SocketAddr, config: &Config) -> io::Result<Stream> {
+        // A listener in a task that has just been spawned is bound before a real SYN would be refused.
+        if Network::current(|network, host| Ok(network.is_closed_here(host, peer)))? {
+            tokio::task::yield_now().await;
+        }
         let stream = Network::current(|network, host| begin(network, host, peer, config))?;
         let opened = stream.wait(|io| io.failure().map(Err).or(io.is_open().then_some(Ok(()))));
         opened.await?.map_err(|reason| failed(&stream, reason))?;
@@ -101,6 +118,10 @@ impl Stream {
             read: Direction::new(false),
             write: Direction::new(true),
             options: Mutex::new(Options { nodelay, linger }),
+            #[cfg(feature = "hyper")]
+            is_http2: false,
+            #[cfg(feature = "hyper")]
+            tls_check: crate::tokio::TlsCheck::default(),
         }
     }
 
@@ -229,7 +250,14 @@ impl Stream {
         attempt: impl FnOnce() -> io::Result<T>,
     ) -> Poll<io::Result<T>> {
         let budget = ready!(coop::poll_proceed(cx));
-        match attempt() {
+        let is_deferred = |network: &mut Network, host| {
+            Ok(network.waiting.borrow().is_deferred(host, cx.waker()))
+        };
+        let result = match Network::of(self.world, is_deferred)? {
+            true => Err(io::ErrorKind::WouldBlock.into()),
+            false => attempt(),
+        };
+        match result {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             result => {
                 budget.made_progress();
@@ -360,36 +388,17 @@ fn begin(
     peer: SocketAddr,
     config: &Config,
 ) -> io::Result<Stream> {
-    let (sim, mut to) = (&mut network.sim, peer);
-    if peer.ip().is_loopback() {
-        to.set_ip(sim.address(host).ip());
-    }
-    let server = sim.host_with_ip(to.ip());
-    if let Some(server) = server {
-        if !sim.has_link(host, server) {
-            let why = format!(
-                "host {:?} has no link to {:?}",
-                sim.name(host),
-                sim.name(server)
-            );
-            return Err(io::Error::new(io::ErrorKind::HostUnreachable, why));
-        }
-        // Only a port that exists can refuse a connection.
-        let (port, waiting) = (sim.port(server, to.port()), network.waiting.borrow());
-        let backlog = port.and_then(|it| waiting.listeners.get(&it));
-        if server != host && backlog.is_some_and(|it| it.is_loopback) {
-            let why = format!("the listener at {peer} is bound to loopback; bind it to 0.0.0.0");
-            return Err(io::Error::new(io::ErrorKind::ConnectionRefused, why));
-        }
-    }
+    let (to, is_own) = (network.route(host, peer)?, network.is_own(host, peer.ip()));
+    let sim = &mut network.sim;
     let waiting = network.waiting.clone();
     let wake = move |io: &mut Io<'_>| waiting.borrow_mut().on_changed(io.key());
     let key = sim
         .connect_to(host, to, config.clone(), wake)
         .map_err(connect_error)?;
     let mut local = sim.local_address(key).unwrap_or(sim.address(host));
-    if server == Some(host) {
-        local = on_loopback(local);
+    if is_own {
+        network.dialed.insert(local, peer);
+        local.set_ip(source_for(peer.ip()));
     }
     Ok(Stream::new(
         network.id,
@@ -425,7 +434,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_write_in(cx, buf)
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
     }
 
     fn poll_write_vectored(
@@ -433,6 +442,14 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        #[cfg(feature = "hyper")]
+        {
+            let mut check = self.tls_check;
+            let polled = check.poll_write(bufs, || self.poll_write_vectored_in(cx, bufs));
+            self.get_mut().tls_check = check;
+            polled
+        }
+        #[cfg(not(feature = "hyper"))]
         self.poll_write_vectored_in(cx, bufs)
     }
 

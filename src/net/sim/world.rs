@@ -1,10 +1,12 @@
 //! [`World`]: runs the simulator's events and the hosts' tasks in the order of their times.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::pin::Pin;
 use std::process::{ExitCode, Termination};
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -12,14 +14,25 @@ use aqueduct_proto::endpoint::Listening;
 use aqueduct_proto::time::Time;
 use aqueduct_sim::{HostId, Sim};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
+use super::log;
 use super::network::Network;
-use super::process::Process;
+use super::process::{Process, Settings};
 
 /// How long [`World::join`] waits.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
-type Program = Box<dyn FnMut(&Process)>;
+/// How far the hosts' clocks are ahead of the system's at first. A runtime's clock begins at the system's and
+/// cannot go back, so a process that starts later can agree with the others only if they are ahead.
+const CLOCK_LEAD: Duration = Duration::from_secs(3_600);
+/// The most hosts on which a task can wait for a signal. Each takes four file descriptors.
+const SIGNAL_HOSTS_MAX: usize = 64;
+/// How often, and at most how many times, the world checks whether blocking work has ended.
+const BLOCKING_POLL: Duration = Duration::from_micros(100);
+const BLOCKING_POLLS_MAX: u32 = 400_000;
+
+type Program = Box<dyn Fn(&Process)>;
 
 /// A simulated network whose hosts run async code.
 ///
@@ -29,7 +42,7 @@ type Program = Box<dyn FnMut(&Process)>;
 /// also starts its [programs](World::start) again, and [`Sim::pause`] suspends them.
 ///
 /// The methods of [`Sim`] for hosts, links, bottlenecks, filters and the trace all suit a tokio
-/// program. Those that take an `App` or a `ConnectionKey`, such as [`Sim::listen`] and
+/// program, and act on all of a host's listeners. Those that take an `App` or a `ConnectionKey`, such as [`Sim::listen`] and
 /// [`Sim::connect`], serve the callback API. [`Sim::step`] and [`Sim::run_to_end`] run no tasks.
 ///
 /// Tasks run only within the methods of this type, which you call from a plain `#[test]`. A panic in
@@ -73,14 +86,19 @@ pub struct World {
     looks: BTreeSet<(Time, HostId)>,
     /// It is `None` while a host has it.
     network: Option<Box<Network>>,
+    /// What the hosts' clocks read at the time zero.
+    zero: Instant,
 }
 
-#[derive(Default)]
 struct Host {
     /// It is `None` while the host is dead.
     process: Option<Process>,
     programs: Vec<Program>,
     next_look: Option<Time>,
+    /// How its next process starts.
+    settings: Settings,
+    /// Whether it was paused at the last look. Its clock then jumps, as that of a real process does.
+    was_paused: bool,
 }
 
 impl World {
@@ -90,30 +108,32 @@ impl World {
             hosts: BTreeMap::new(),
             looks: BTreeSet::new(),
             network: Some(Box::new(Network::new(seed))),
+            zero: Instant::now() + CLOCK_LEAD,
         }
     }
 
     /// Starts a program on a host, and again after each [`Sim::restart`].
     ///
     /// Like `main`, it may return `()` or a `Result`, and an error fails the test. The tasks that it
-    /// has spawned continue after it returns.
+    /// has spawned continue after it returns. `program` is called in a task of the host.
     ///
     /// # Panics
     /// If the host is dead.
-    pub fn start<F>(&mut self, host: HostId, mut program: impl FnMut() -> F + 'static)
+    pub fn start<F>(&mut self, host: HostId, program: impl FnMut() -> F + 'static)
     where
         F: Future<Output: Termination> + 'static,
     {
-        let mut program = move |process: &Process| {
-            let future = program();
-            process.spawn(async {
+        let program = Rc::new(RefCell::new(program));
+        let program = move |process: &Process| {
+            let program = program.clone();
+            process.spawn(async move {
+                let future = (program.borrow_mut())();
                 let code = future.await.report();
                 assert!(code == ExitCode::SUCCESS, "its program has failed");
             });
         };
         program(self.process(host));
-        let programs = &mut self.hosts.entry(host).or_default().programs;
-        programs.push(Box::new(program));
+        self.host(host).programs.push(Box::new(program));
     }
 
     /// Starts a task on a host. It does not start again after a restart.
@@ -179,27 +199,95 @@ impl World {
             let waiting = waiting.borrow();
             sim.has_ended_program() || !waiting.woken.is_empty() || !waiting.full.is_empty()
         };
+        // Tasks, and the test itself, can wake another host through a shared channel.
+        let (mut has_run, mut blocked_polls) = (true, 0);
         loop {
             self.end_processes();
             for port in std::mem::take(&mut waiting.borrow_mut().full) {
-                self.set_listening(port, Listening::Full);
+                self.set_port_listening(port, Listening::Full);
             }
             let woken = waiting.borrow_mut().woken.pop_first();
             if let Some(host) = woken {
-                self.run_host(host);
+                has_run |= self.run_host(host);
                 continue;
             } else if is_done(self) {
                 return true;
+            } else if has_run && self.finds_work(&mut blocked_polls) {
+                continue;
             }
+            (has_run, blocked_polls) = (false, 0);
             let look = self.looks.first().copied().filter(|it| it.0 <= end);
             let left = look.map_or(end, |it| it.0) - self.now();
-            if !Sim::run_until(self, left, |sim| needs_world(sim) || is_done(sim)) {
-                let Some((_, host)) = look else {
-                    return false;
-                };
-                self.run_host(host);
+            let is_interrupted = |sim: &Sim| {
+                log::set_time(sim.next_event_at().unwrap_or(sim.now()));
+                needs_world(sim) || is_done(sim)
+            };
+            if !Sim::run_until(self, left, is_interrupted) {
+                match look.map(|it| it.1).or_else(|| self.lagging_host()) {
+                    Some(host) => has_run |= self.run_host(host),
+                    None => return false,
+                }
             }
         }
+    }
+
+    /// Returns a running host that may have unnoticed timers.
+    fn lagging_host(&self) -> Option<HostId> {
+        let now = self.now();
+        let lags = |id: &HostId| {
+            self.hosts[id]
+                .process
+                .as_ref()
+                .is_some_and(|it| it.now() < now)
+        };
+        let mut hosts = self.looks.iter().map(|it| it.1);
+        hosts.find(|id| lags(id) && self.runs_at(*id) == Some(now))
+    }
+
+    /// Returns whether something must happen before time may pass. Waits a moment for blocking work.
+    fn finds_work(&self, blocked_polls: &mut u32) -> bool {
+        let (now, mut waiting, mut blocked) =
+            (self.now(), self.network().waiting.borrow_mut(), None);
+        let running = self
+            .hosts
+            .iter()
+            .filter(|it| self.runs_at(*it.0) == Some(now));
+        for (id, process) in running.filter_map(|(id, it)| Some((*id, it.process.as_ref()?))) {
+            // A thread wakes its task before it ends, so check in the opposite order.
+            let is_blocked = process.has_blocking_work();
+            blocked = blocked.or(is_blocked.then_some(id));
+            if process.has_woken_task() || (process.is_behind && !is_blocked) {
+                waiting.woken.insert(id);
+            }
+        }
+        if let Some(id) = blocked.filter(|_| waiting.woken.is_empty()) {
+            *blocked_polls += 1;
+            assert!(
+                *blocked_polls < BLOCKING_POLLS_MAX,
+                "seed {}: at {now:?}, time waits for a `spawn_blocking` of host {:?} that does not end; \
+                 start a worker that waits for jobs with `std::thread::spawn`",
+                self.seed(),
+                self.name(id)
+            );
+            #[expect(clippy::disallowed_methods, reason = "tokio tells neither event")]
+            std::thread::sleep(BLOCKING_POLL);
+        }
+        blocked.is_some() || !waiting.woken.is_empty()
+    }
+
+    fn host(&mut self, id: HostId) -> &mut Host {
+        let (number, seed, zero) = (self.hosts.len(), self.seed(), self.zero);
+        self.hosts.entry(id).or_insert_with(|| Host {
+            process: None,
+            programs: Vec::new(),
+            next_look: None,
+            was_paused: false,
+            settings: Settings {
+                zero,
+                has_io: number < SIGNAL_HOSTS_MAX,
+                seed: seed.rotate_left(32) ^ number as u64,
+            },
+        })
     }
 
     fn network(&self) -> &Network {
@@ -217,32 +305,48 @@ impl World {
         self.prepare_program(id);
         self.network().waiting.borrow_mut().woken.insert(id);
         let now = self.now();
-        let host = self.hosts.entry(id).or_default();
-        host.process.get_or_insert_with(|| Process::start(now))
+        let host = self.host(id);
+        host.process
+            .get_or_insert_with(|| Process::start(now, &host.settings))
     }
 
-    fn run_host(&mut self, id: HostId) {
+    /// Returns whether a task may have run.
+    fn run_host(&mut self, id: HostId) -> bool {
         let (now, runs_at) = (self.now(), self.runs_at(id));
-        let Some(host) = self.hosts.get_mut(&id) else {
-            return;
-        };
-        let (mut result, mut next_look) = (Ok(()), None);
+        let waiting = self.network().waiting.clone();
+        log::set_host(self.name(id));
+        let host = self
+            .hosts
+            .get_mut(&id)
+            .expect("only a host with a process is woken");
+        let (mut result, mut next_look) = (Ok(false), None);
         match &mut host.process {
             Some(process) if runs_at == Some(now) => {
-                result = Network::lend(&mut self.network, id, || process.run(now));
+                let was_paused = std::mem::take(&mut host.was_paused);
+                result = Network::lend(&mut self.network, id, || {
+                    let has_run = !was_paused && process.catch_up(now)?;
+                    if process.is_behind && !was_paused {
+                        return Ok(true);
+                    }
+                    waiting.borrow_mut().on_caught_up(id);
+                    let ran = process.run(now);
+                    waiting.borrow_mut().current = None;
+                    Ok::<_, String>(ran? || has_run)
+                });
                 next_look = process.next_look();
             }
-            Some(_) => next_look = runs_at,
+            Some(_) => (next_look, host.was_paused) = (runs_at, true),
             None => {}
         }
         if let Some(at) = std::mem::replace(&mut host.next_look, next_look) {
             self.looks.remove(&(at, id));
         }
         self.looks.extend(next_look.map(|at| (at, id)));
-        if let Err(panic) = result {
+        log::set_host("");
+        result.unwrap_or_else(|panic| {
             let (seed, name) = (self.seed(), self.name(id));
-            panic!("seed {seed}: at {now:?}, a task of host {name:?} {panic}");
-        }
+            panic!("seed {seed}: at {now:?}, a task of host {name:?} {panic}")
+        })
     }
 
     /// Drops the tasks of each host that was killed, and starts the programs of a restarted one.
@@ -255,12 +359,16 @@ impl World {
                 }
                 it.host != id
             });
-            let process = self.runs_at(id).map(|_| Process::start(self.now()));
-            let host = self.hosts.entry(id).or_default();
+            waiting.borrow_mut().deferred.remove(&id);
+            let (now, zero, runs) = (self.now(), self.zero, self.runs_at(id).is_some());
+            let host = self.host(id);
             // The network is not lent, so the dropped streams cannot send anything.
-            host.process = process;
+            if let Some(ended) = host.process.take() {
+                host.settings.zero = zero.max(ended.zero_after(now));
+            }
+            host.process = runs.then(|| Process::start(now, &host.settings));
             if let Some(process) = &host.process {
-                host.programs.iter_mut().for_each(|start| start(process));
+                host.programs.iter().for_each(|start| start(process));
                 waiting.borrow_mut().woken.insert(id);
             }
         }

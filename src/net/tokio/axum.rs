@@ -6,13 +6,8 @@ use std::net::SocketAddr;
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
 
-use super::{Listener, PeerInfo, Stream};
-
-/// The client's address, for use as `axum::extract::ConnectInfo<PeerAddr>`.
-///
-/// Serve the router with `Router::into_make_service_with_connect_info::<PeerAddr>` to provide it.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct PeerAddr(pub SocketAddr);
+use super::{Listener, Stream};
+use crate::tokio::{PeerAddr, PeerInfo};
 
 /// Serves HTTP over aqueduct: `axum::serve(listener, router)`.
 ///
@@ -56,6 +51,6 @@ impl Connected<IncomingStream<'_, Listener>> for PeerAddr {
 
 impl Connected<IncomingStream<'_, Listener>> for PeerInfo {
     fn connect_info(stream: IncomingStream<'_, Listener>) -> Self {
-        PeerInfo::of(stream.io())
+        stream.io().peer_info()
     }
 }

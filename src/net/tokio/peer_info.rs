@@ -6,6 +6,13 @@ use aqueduct_proto::crypto::TlsInfo;
 
 use super::Stream;
 
+/// The client's address, for use as `axum::extract::ConnectInfo<PeerAddr>`.
+///
+/// Serve the router with `Router::into_make_service_with_connect_info::<PeerAddr>` to provide it.
+#[cfg(feature = "axum")]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct PeerAddr(pub SocketAddr);
+
 /// The address and the identity of a client, for the handlers of axum and tonic.
 ///
 /// With axum, serve `Router::into_make_service_with_connect_info::<PeerInfo>`, and extract
@@ -25,8 +32,10 @@ impl PeerInfo {
     pub fn new(addr: SocketAddr, tls: Option<TlsInfo>) -> Self {
         PeerInfo { addr, tls }
     }
+}
 
-    pub(super) fn of(stream: &Stream) -> Self {
-        PeerInfo::new(stream.conn().peer, stream.tls_info())
+impl Stream {
+    pub(super) fn peer_info(&self) -> PeerInfo {
+        PeerInfo::new(self.conn().peer, self.tls_info())
     }
 }

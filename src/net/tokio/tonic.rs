@@ -8,7 +8,8 @@ use futures_core::Stream as FuturesStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-use super::{Listener, PeerInfo, Stream};
+use super::{Listener, Stream};
+use crate::tokio::PeerInfo;
 
 /// A stream of accepted connections, for tonic's `serve_with_incoming`.
 ///
@@ -90,7 +91,7 @@ impl Connected for WithPeerInfo<Stream> {
     type ConnectInfo = PeerInfo;
 
     fn connect_info(&self) -> PeerInfo {
-        PeerInfo::of(&self.0)
+        self.0.peer_info()
     }
 }
 

@@ -27,19 +27,22 @@ impl Sim {
     /// Makes each datagram that a host receives or sends take this much of its CPU time.
     ///
     /// Datagrams that arrive meanwhile wait in its [socket buffer](Sim::set_socket_buffer). As on
-    /// Linux, each takes 832 bytes of it beyond its length.
+    /// Linux, each takes 832 bytes of it beyond its length. Each listener of a tokio program has a core
+    /// of its own, and its outgoing connections share one.
     pub fn set_packet_cost(&mut self, host: HostId, cost: Duration) {
-        let state = &mut self.hosts[host.0];
-        state.cpu.get_or_insert_default().packet_cost = cost;
-        state.inbox.overhead = KERNEL_OVERHEAD;
+        self.change_host(host, |it| {
+            it.cpu.get_or_insert_default().packet_cost = cost;
+            it.inbox.overhead = KERNEL_OVERHEAD;
+        });
     }
 
     /// Makes each TLS handshake that a host answers take this much of its CPU time, as a signature
     /// does. Datagrams wait meanwhile, as with [`Sim::set_packet_cost`].
     pub fn set_handshake_cost(&mut self, host: HostId, cost: Duration) {
-        let state = &mut self.hosts[host.0];
-        state.cpu.get_or_insert_default().handshake_cost = cost;
-        state.inbox.overhead = KERNEL_OVERHEAD;
+        self.change_host(host, |it| {
+            it.cpu.get_or_insert_default().handshake_cost = cost;
+            it.inbox.overhead = KERNEL_OVERHEAD;
+        });
     }
 
     /// Runs one slice of the TLS handshakes that wait for CPU time.

@@ -1,5 +1,9 @@
 //! The hosts of `aqueduct::sim::tokio`: their addresses, time, faults and seeds.
 
+mod controls;
+mod differential;
+mod time;
+
 use std::cell::Cell;
 use std::io::{self, ErrorKind};
 use std::rc::Rc;
@@ -7,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::sim::tokio::{Listener, Stream, World, with_sim};
-use aqueduct::sim::{HostId, Link, Loss, seed};
+use aqueduct::sim::{HostId, Link, Loss, seed, twice};
 use aqueduct::{Config, EndpointConfig, TcpMode, Transport};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::{assert_bytes, bytes};
@@ -115,6 +119,93 @@ fn hosts_have_names_and_ports_as_real_ones_do() {
 }
 
 #[test]
+fn a_host_reaches_its_own_listeners_as_in_linux() {
+    let (mut world, host, _) = two_hosts(seed(1), Link::new());
+    let own = world.address(host).ip().to_string();
+    world.block_on(host, async move {
+        let all = ["0.0.0.0", "::", "127.0.0.1", "::1", &own];
+        let cases = [
+            [Some(all[2]), None, Some(all[4])],
+            [Some(all[2]), Some(all[3]), Some(all[4])],
+            [Some(all[2]), None, None],
+            [None, Some(all[3]), None],
+            [None, None, Some(all[4])],
+        ];
+        for (port, (bound, sources)) in (7_000..).zip(all.into_iter().zip(cases)) {
+            let listener = Listener::bind((bound, port)).await.unwrap();
+            for (dialed, source) in all[2..].iter().zip(sources) {
+                let case = format!("bound to {bound}, dialed {dialed}");
+                let Ok(client) = Stream::connect((*dialed, port)).await else {
+                    assert_eq!(source, None, "{case}");
+                    continue;
+                };
+                let (server, peer) = listener.accept().await.unwrap();
+                assert_eq!(Some(&*peer.ip().to_string()), source, "{case}");
+                assert_eq!(client.local_addr().unwrap(), peer, "{case}");
+                assert_eq!(
+                    client.peer_addr().unwrap(),
+                    server.local_addr().unwrap(),
+                    "{case}"
+                );
+            }
+        }
+        let apart = [
+            Listener::bind((all[2], 80)).await,
+            Listener::bind((all[4], 80)).await,
+        ];
+        assert!(apart.iter().all(Result::is_ok) && Listener::bind("0.0.0.0:80").await.is_err());
+    });
+}
+
+#[test]
+fn a_server_may_wait_for_a_signal() {
+    let (mut world, client, server) = two_hosts(seed(1), Link::new());
+    world.start(server, async || {
+        tokio::select! {
+            ended = echo() => ended,
+            ended = tokio::signal::ctrl_c() => ended,
+        }
+    });
+    let pinged = world.block_on(client, async {
+        ping(&mut Stream::connect("server:7").await?).await
+    });
+    assert_eq!(pinged.unwrap(), 2 * DELAY);
+}
+
+/// Sends a byte that depends on how often this has run, and returns that count.
+fn unsteady_runs(step: u8) -> u8 {
+    let mut runs = 0;
+    for seed in twice([seed(1), seed(2)]) {
+        let (mut world, client, server) = two_hosts(seed, Link::new().loss(Loss::random(0.1)));
+        let (byte, sent) = (runs * step, async move |byte| {
+            let mut stream = Stream::connect("server:7").await?;
+            stream.write_u8(byte).await?;
+            stream.read_u8().await
+        });
+        world.start(server, echo);
+        assert_eq!(
+            world
+                .block_on(client, async move { sent(byte).await })
+                .unwrap(),
+            byte
+        );
+        runs += 1;
+    }
+    runs
+}
+
+#[test]
+fn each_seed_can_run_twice_and_the_first_difference_is_named() {
+    assert_eq!(unsteady_runs(0), 4);
+    let panic = std::panic::catch_unwind(|| unsteady_runs(1)).unwrap_err();
+    let text = panic.downcast_ref::<String>().unwrap();
+    assert!(
+        text.contains("does not repeat") && text.matches("DATA").count() == 2,
+        "{text}"
+    );
+}
+
+#[test]
 fn a_kill_drops_all_tasks_without_a_fin_and_a_restart_runs_the_program_again() {
     let (mut world, client, server) = two_hosts(seed(1), Link::new());
     let tasks = Arc::new(());
@@ -160,31 +251,6 @@ fn a_task_can_partition_and_pause_hosts() {
         assert!((10 * SECOND..13 * SECOND).contains(&took), "{took:?}");
         with_sim(|sim| sim.pause(server, 3 * SECOND));
         assert_eq!(ping(&mut stream).await.unwrap(), 3 * SECOND + DELAY);
-    });
-}
-
-#[test]
-fn timers_follow_virtual_time_and_are_at_most_two_percent_late() {
-    let (mut world, host, _) = two_hosts(seed(1), Link::new());
-    world.block_on(host, async {
-        let start = (Instant::now(), with_sim(|sim| sim.now()));
-        for (millis, late_max) in [
-            (1, 0),
-            (5_000, 0),
-            (37, 0),
-            (3_600_000, 0),
-            (250, 0),
-            (123_457, 2_469),
-        ] {
-            let began = Instant::now();
-            sleep(Duration::from_millis(millis)).await;
-            let late = began.elapsed() - Duration::from_millis(millis);
-            assert!(
-                late <= Duration::from_millis(late_max),
-                "{millis}: {late:?}"
-            );
-        }
-        assert_eq!(start.0.elapsed(), with_sim(|sim| sim.now()) - start.1);
     });
 }
 

@@ -129,7 +129,7 @@ fn a_node_that_was_idle_before_a_crash_checks_its_replay() {
                 Ok(early) => early.shutdown().await.unwrap(),
                 // The copy may be torn.
                 Err(NodeError::Directory { .. }) => {}
-                Err(error) => break _ = other_state(error),
+                Err(error) => return assert!(other_state(error) > 10),
             }
         }
     });
