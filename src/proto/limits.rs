@@ -73,9 +73,9 @@ pub const SPENT_MAX: usize = 1_048_576;
 /// How long the ID of a closed connection is remembered. It must exceed [`COOKIE_LIFE`].
 pub const SPENT_LIFE: Duration = Duration::from_secs(60);
 
-/// The most stateless replies per second from one socket, and the largest burst.
+/// The most stateless RST and VERSIONS packets per second from one socket, and the largest burst.
 pub const ANSWERS_PER_SECOND: u32 = 1_000;
-/// The most stateless replies per second to one /24 or /56 other than loopback, and the largest burst.
+/// The most of them per second to one /24 or /56 other than loopback, and the largest burst.
 pub const ANSWERS_PER_NETWORK: u32 = 10;
 /// The number of slots in the table that counts stateless replies per network.
 pub const ANSWER_SLOTS: usize = 4_096;

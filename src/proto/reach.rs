@@ -565,6 +565,7 @@ impl Reach {
             peer_may_fall_back: cx.is.peer_has_tcp && self.routing.has_carrier(Carrier::Accepted),
             has_moved: self.routing.path.has_just_changed(cx.is.now),
             heard_at: self.progress.heard_at,
+            silent_since: self.silent_since(),
         };
         // The closed port of a trial says nothing about the peer's other connections.
         let may_be_trial = excuses.has_moved && absence == Absence::PortClosed;

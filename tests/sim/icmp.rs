@@ -6,7 +6,7 @@ use std::time::Duration;
 use aqueduct::Config;
 use aqueduct::error::CloseReason;
 use aqueduct::sim::apps::{Ending, Transfer};
-use aqueduct::sim::{ConnectionKey, Link, Rejecter};
+use aqueduct::sim::{ConnectionKey, Link, Rejecter, seed};
 
 use crate::sim::{Pair, ms, secs};
 
@@ -85,6 +85,50 @@ fn connection_survives_two_short_rejections_with_silence_between() {
         pair.sim.run_for(secs(120));
         assert_eq!(pair.sim.report(key).failure, None);
         assert!(pair.sim.is_delivered(key));
+    }
+}
+
+/// Returns a client whose upload has been unanswered for `before`, and then rejected for `reload`.
+/// The path returns `after` that.
+fn upload_across_a_reload(
+    before: Duration,
+    reload: Duration,
+    after: Duration,
+) -> (Pair, ConnectionKey) {
+    let mut pair = Pair::new(seed(4), Link::new().delay(ms(10)).rate_bits(10_000_000));
+    pair.listen(Transfer::sink);
+    let key = pair.connect(Transfer::send(1_000_000));
+    pair.sim.run_for(ms(300));
+    pair.sim.pause(pair.server, before + reload + after);
+    pair.sim.run_for(before);
+    pair.sim.reject(pair.server, Rejecter::Host, reload);
+    pair.sim.run_for(reload + after + secs(30));
+    (pair, key)
+}
+
+#[test]
+fn reload_at_either_end_of_a_long_outage_ends_no_connection() {
+    for (reload, outage) in (1..=5).flat_map(|it| [20, 29, 45, 300].map(|outage| (it, outage))) {
+        for (before, after) in [(0, outage), (outage, 0)] {
+            let (pair, key) = upload_across_a_reload(secs(before), secs(reload), secs(after));
+            let outcome = (
+                pair.sim.report(key).failure.clone(),
+                pair.sim.is_delivered(key),
+            );
+            assert_eq!(
+                outcome,
+                (None, true),
+                "{before} s, {reload} s and {after} s"
+            );
+        }
+    }
+}
+
+#[test]
+fn error_within_a_silence_ends_a_connection_only_after_thirty_seconds() {
+    for (after, failure) in [(15, None), (25, Some(CloseReason::Gone))] {
+        let (pair, key) = upload_across_a_reload(secs(10), secs(3), secs(after));
+        assert_eq!(pair.sim.report(key).failure, failure);
     }
 }
 

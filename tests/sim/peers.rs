@@ -1,6 +1,7 @@
 //! What the connections to one peer process share, and what they must not share.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use aqueduct::sim::apps::{Echo, Requests, Responder};
 use aqueduct::sim::{Fate, Link, Sim, seed};
@@ -116,8 +117,46 @@ fn few_icmp_errors_end_all_connections_to_a_killed_server() {
     assert!(keys.iter().all(|key| sim.is_closed(*key)));
 }
 
-/// Trials come in rounds that are whole seconds apart, and an UNKNOWN in reply to one proves nothing.
-/// They must not take all the replies that the server's rate limit allows.
+/// Lets each of `count` processes send a request after `fail`, and expects all to fail in `time`.
+fn expect_all_to_notice(count: u32, config: &Config, fail: fn(&mut Crowd), time: Duration) {
+    let shape = Shape {
+        clients: Clients::Separate,
+        count,
+        rtt: ms(1),
+        rate_bits: 1_000_000_000,
+        has_failover: true,
+    };
+    let mut crowd = Crowd::connect(seed(1), config, shape);
+    fail(&mut crowd);
+    let Crowd { mut sim, keys, .. } = crowd;
+    let begin = sim.now();
+    for key in &keys {
+        assert_eq!(sim.with(*key, |io| io.write(b"request")), Some(Ok(7)));
+    }
+    sim.run_until(time, |sim| keys.iter().all(|key| sim.is_closed(*key)));
+    println!("after {:?}", sim.now() - begin);
+    assert_eq!(keys.iter().filter(|it| !sim.is_closed(**it)).count(), 0);
+}
+
+#[test]
+fn many_processes_notice_a_restarted_server_at_once() {
+    let restart = |crowd: &mut Crowd| crowd.sim.restart(crowd.server);
+    expect_all_to_notice(200, &Config::new(), restart, ms(10));
+    expect_all_to_notice(200, &secure(), restart, secs(2));
+}
+
+/// The server's host sends one error per second for all of them together.
+#[test]
+fn one_icmp_error_each_tells_many_processes_of_a_killed_server() {
+    let kill = |crowd: &mut Crowd| {
+        crowd.sim.limit_icmp(crowd.server, secs(1));
+        crowd.sim.kill(crowd.server);
+    };
+    for config in [Config::new(), secure()] {
+        expect_all_to_notice(60, &config, kill, secs(180));
+    }
+}
+
 #[test]
 fn few_unknown_packets_end_all_connections_to_a_restarted_server() {
     let shape = Shape {

@@ -377,7 +377,8 @@ impl Endpoint {
         Ok(Destination::Arrival(Arrival { open, fast: None }))
     }
 
-    /// Sends a stateless reply. The rate limits apply only to UDP, whose source can be forged.
+    /// Sends a stateless reply. The rate limits apply only to UDP, whose source can be forged. Like
+    /// SYNACK, UNKNOWN is exempt: after a restart, every client needs its own at once.
     fn reply(
         &mut self,
         incoming: &mut Incoming<'_, '_>,
@@ -385,8 +386,10 @@ impl Endpoint {
         dcid: ConnectionId,
         pn: PacketNumber,
     ) -> Result<Destination, DropReason> {
-        if incoming.transport == Transport::Udp {
-            self.limit.take(incoming.now, incoming.meta)?;
+        match (incoming.transport, reply) {
+            (Transport::Udp, StatelessReply::Unknown) => may_reply(incoming.meta)?,
+            (Transport::Udp, _) => self.limit.take(incoming.now, incoming.meta)?,
+            _ => {}
         }
         incoming.reply(REPLY_BYTES, |room| Some(reply.write(room, dcid, pn)))
     }

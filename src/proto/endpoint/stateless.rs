@@ -1,7 +1,7 @@
 //! Stateless replies to packets that belong to no connection, and their rate limit.
 //!
-//! To prevent reflection attacks, replies are rate-limited and never longer than the packet that
-//! caused them. They are never sent to a broadcast or multicast address, or to a reflector port
+//! To prevent reflection attacks, replies are never longer than the packet that caused them, and
+//! refusals of a SYN are rate-limited. Replies are never sent to a broadcast or multicast address, or to a reflector port
 //! (the port of a UDP service that such attacks use). RST, UNKNOWN, ACK, SYNACK and VERSIONS never
 //! get a reply, so that two endpoints cannot be made to reply to each other forever
 //! (CVE-2024-2169).
@@ -61,7 +61,7 @@ pub(super) fn check_unicast(meta: &Meta) -> Result<(), DropReason> {
 /// A token bucket that holds one second's worth of replies.
 ///
 /// It refills evenly. If it refilled once per second, packets that come at whole seconds could take
-/// every reply, and a client's trials do come that way.
+/// every reply.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket<const PER_SECOND: u32> {
     full_at: Time,
@@ -77,7 +77,7 @@ impl<const PER_SECOND: u32> Bucket<PER_SECOND> {
     }
 }
 
-/// Limits stateless replies to [`ANSWERS_PER_SECOND`] in total, and to [`ANSWERS_PER_NETWORK`] per
+/// Limits RST and VERSIONS to [`ANSWERS_PER_SECOND`] in total, and to [`ANSWERS_PER_NETWORK`] per
 /// /24 or /56. Loopback addresses are exempt from the second limit.
 ///
 /// Networks are hashed with a random key into a table of fixed size, so memory does not grow with
@@ -109,7 +109,7 @@ impl ReplyLimiter {
         let slot = self.slot(meta.from.ip());
         let network = self.networks.get_mut(slot).ok_or(DropReason::RateLimited)?;
         // Loopback is exempt from the per-network limit. Remote hosts cannot spoof it, and many
-        // local clients may need a reply at once after a server restarts.
+        // local clients may need a refusal at once.
         if !PathClass::of(meta.from).is_loopback() {
             *network = network.spend(now).ok_or(DropReason::RateLimited)?;
         }

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | UNKNOWN | In secure mode, a forgery | No time, but in secure mode four probes |
 //! | ICMP port unreachable | A firewall's reload | The unreachable timeout |
+//! | One such error in a silence | A reload during an outage | 30 s of silence; see [`last_probes`] |
 //! | A FIN on the link, and no new link | A restart | The unreachable timeout |
 //! | Only resets of links | A firewall | 30 s, or a chosen unreachable timeout |
 //! | Silence | Anything | The user, idle or keep-alive timeout |
@@ -20,6 +21,7 @@
 //! only once the carrier in use has ended.
 
 mod absence;
+mod last_probes;
 mod suspicion;
 mod timeouts;
 
@@ -28,6 +30,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::absence::{Absence, PeerId};
+use self::last_probes::LastProbes;
 pub(super) use self::suspicion::Source;
 use self::suspicion::{SHARED_DELAY_MAX, Suspicion};
 use self::timeouts::{Timeouts, TimerAction};
@@ -74,6 +77,8 @@ pub(super) struct Excuses {
     pub has_moved: bool,
     /// When the peer was last heard. An idle one sends nothing until its next probe.
     pub heard_at: Time,
+    /// Since when the peer has left probes unanswered.
+    pub silent_since: Option<Time>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -91,6 +96,7 @@ pub(super) struct Failure {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Record {
     suspicion: Option<Suspicion>,
+    last_probes: Option<LastProbes>,
     /// The latest routing error, which replaces `TimedOut` if the user timeout expires.
     soft_error: Option<Unreachable>,
     /// The error of another connect to the same address.
@@ -230,10 +236,17 @@ impl Failure {
             Absence::PortClosed => self.icmp_limit(excuses, &cx.is),
             _ => Some(self.limit(Evidence::Unknown, &cx.is)),
         };
-        let suspicion = self
-            .record()
-            .suspicion
-            .get_or_insert(Suspicion::new(cx.is.now));
+        let record = self.record();
+        if absence == Absence::PortClosed && limit.is_some() && record.last_probes.is_none() {
+            let silence = excuses.silent_since;
+            record.last_probes = silence.and_then(|it| LastProbes::after_error(it, &cx.is));
+            // A suspicion's rapid probes would take the errors that other processes wait for.
+            if let (Some(last), None) = (&record.last_probes, &record.suspicion) {
+                cx.timers.set(Timer::Liveness, last.due());
+                return true;
+            }
+        }
+        let suspicion = record.suspicion.get_or_insert(Suspicion::new(cx.is.now));
         if suspicion.count(source, limit, cx) {
             absence.fail(cx);
         }
@@ -269,10 +282,20 @@ impl Failure {
         !is_exempt && is.now < heard_at + wait
     }
 
-    /// Handles the timer of a suspicion. Returns true if a probe is due.
+    /// Handles the timer of a suspicion, or of the last probes. Returns true if a probe is due.
     pub(super) fn on_suspicion_timer(&mut self, cx: &mut Context<'_>) -> bool {
-        let suspicion = &mut self.record().suspicion;
-        let has_lapsed = suspicion.take_if(|it| !it.on_timer(cx)).is_some();
+        let record = self.record();
+        if let Some(last) = (record.last_probes.as_mut()).filter(|it| it.due() <= cx.is.now) {
+            let is_probing = last.on_due(cx);
+            if !is_probing {
+                Absence::PortClosed.fail(cx);
+            }
+            return is_probing;
+        }
+        let has_lapsed = record.suspicion.take_if(|it| !it.on_timer(cx)).is_some();
+        if let (Some(last), None) = (&record.last_probes, &record.suspicion) {
+            cx.timers.set(Timer::Liveness, last.due());
+        }
         !has_lapsed
     }
 

@@ -1,7 +1,7 @@
 //! The recent reports that one peer is absent.
 //!
-//! Linux sends about one ICMP error per second to each host, and an endpoint ten UNKNOWN packets.
-//! A thousand connections could not each collect their own, so reports are passed on.
+//! Linux sends about one ICMP error per second to each host. A thousand connections could not each
+//! collect their own, and an idle one gets no report until it probes, so reports are passed on.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -113,8 +113,8 @@ fn only_ack_eliciting_packets_get_unknown_connection_reply() {
 
 #[test]
 fn replies_over_tcp_are_not_limited() {
-    let mut host = Host::new(Listening::Yes);
-    let (packet, meta) = (data(id(5), 1, b"x"), meta(address(CLIENT)));
+    let mut host = Host::new(Listening::No);
+    let (packet, meta) = (Syn::new(5).bytes(), meta(address(CLIENT)));
     for _ in 0..2_000 {
         let (tcp, mut reply) = (crate::wire::Transport::Tcp, Batch::new());
         let route = (host.endpoint).route_packet(tcp, secs(1), &meta, &packet, &mut reply);
@@ -123,9 +123,19 @@ fn replies_over_tcp_are_not_limited() {
 }
 
 #[test]
-fn replies_are_limited_per_network_and_socket() {
-    let mut host = Host::new(Listening::No);
+fn unknown_is_not_limited() {
+    let mut host = Host::new(Listening::Yes);
     let packet = data(id(5), 1, b"x");
+    for _ in 0..2_000 {
+        let reply = host.receive(secs(1), address(CLIENT), &packet).reply();
+        assert!(reply.len() <= packet.len());
+    }
+}
+
+#[test]
+fn refusals_are_limited_per_network_and_socket() {
+    let mut host = Host::new(Listening::No);
+    let packet = Syn::new(5).bytes();
     let mut answered =
         |second: u64, from: SocketAddr| match host.receive(secs(second), from, &packet) {
             Outcome::Reply(_) => true,
