@@ -318,7 +318,7 @@ fn add_sockets(
         sockets.push(Socket::open(options)?);
     }
     if let Err(error) = sockets[0].steer(count) {
-        tracing::warn!(%error, "the kernel cannot steer packets; shards will forward them");
+        aqueduct_proto::log!(WARN, %error, "the kernel cannot steer packets; shards will forward them");
     }
     Ok(())
 }
@@ -365,7 +365,7 @@ fn take_over_shards(
         Err(cause) if is_exhaustion(&cause) => return Err(cause),
         // For example, a sandbox may forbid Unix sockets.
         Err(cause) if cause.raw_os_error().is_some() => {
-            tracing::info!(target: "aqueduct::transport", %cause, "cannot take over {bind}");
+            aqueduct_proto::log!(INFO, target: "aqueduct::transport", %cause, "cannot take over {bind}");
             return Err(error);
         }
         Err(cause) => {

@@ -111,8 +111,11 @@ impl Drop for ExitGuard {
     }
 }
 
-/// Makes a normal exit of this process deliver written data, where the system allows it.
+/// Starts to queue the library's events. Makes a normal exit of this process emit them and deliver
+/// written data, where the system allows it.
 pub(super) fn drain_at_exit() {
+    #[cfg(not(model))]
+    crate::log::install();
     #[cfg(all(any(unix, windows), not(model)))]
     hook::install();
 }

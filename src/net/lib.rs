@@ -18,6 +18,8 @@ mod endpoint;
 mod error;
 mod exit;
 mod listener;
+#[cfg(not(model))]
+mod log;
 #[cfg(all(feature = "mio", target_os = "linux"))]
 pub mod mio;
 pub mod monitor;
@@ -45,6 +47,8 @@ pub use listener::{Incoming, Listener};
 pub use runtime::check_handover_message;
 #[cfg(model)]
 pub use runtime::sys::model;
+#[doc(hidden)]
+pub use runtime::sys::reset_scheduling;
 pub use stream::Stream;
 #[cfg(feature = "tokio")]
 #[doc(hidden)]

@@ -47,6 +47,13 @@ use crate::runtime::{self, Backlog, Limit, OwnedConnection, Shard};
 /// for the address, and fewer if those of a shard would exceed an eighth of `net.ipv4.udp_mem`.
 /// They stay open, and pass to the next process in a restart.
 ///
+/// Packets that wait for a slow interface or an absent neighbor can fill the send buffer. A listener
+/// or an endpoint then opens further sockets too, whose send buffers add up to about 8 MiB. They
+/// carry handshake replies, and the connections that have under 32 KiB waiting in queues and whose
+/// peer has not been silent for 2 s. A bulk transfer beside the stalled ones may thus be slower than
+/// usual. From several hundred stalled connections on, these buffers can fill as well. A socket from
+/// `from_socket` has no further sockets, and nor have more than eight shards.
+///
 /// * The source address and port select the socket. The streams of one client `Endpoint` therefore
 ///   still share one buffer.
 /// * The sockets share the port through `SO_REUSEPORT`, as those of several shards do. A process of

@@ -46,8 +46,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::trace;
-
 pub use self::connect_error::ConnectError;
 use self::cookie::Cookies;
 pub use self::drop_reason::DropReason;
@@ -338,7 +336,8 @@ impl Endpoint {
 
     #[cold]
     fn on_dropped(&mut self, reason: DropReason, meta: &Meta, datagram: &[u8]) -> DropReason {
-        trace!(?reason, from = %meta.from, len = datagram.len(), "dropped");
+        let (from, len) = (meta.from, datagram.len());
+        crate::log!(TRACE, ?reason, %from, len, "dropped");
         self.drops.count(reason);
         reason
     }
@@ -377,6 +376,21 @@ impl Endpoint {
     /// Stores the result of [`Connection::take_sealed_ack`] in the connection's TIME_WAIT entry.
     pub(crate) fn set_sealed_ack(&mut self, local_cid: ConnectionId, ack: Box<[u8]>) {
         self.time_wait.set_sealed_ack(local_cid, ack);
+    }
+
+    /// Fills `batch` with the last ACK of a connection in TIME_WAIT, if there is one with this ID.
+    #[doc(hidden)]
+    pub fn repeat_last_ack(&mut self, local_cid: ConnectionId, batch: &mut Batch) -> Option<()> {
+        batch.clear();
+        let len = match self.time_wait.sealed_ack(local_cid) {
+            Some(ack) => batch.room(ack.len()).map(|room| {
+                room.copy_from_slice(ack);
+                ack.len()
+            }),
+            None => (self.time_wait).write_ack(local_cid, batch.room(time_wait::ACK_BYTES)?),
+        };
+        batch.push(len?);
+        Some(())
     }
 
     /// Finds the connection that sent the packet quoted by an ICMP error. The quote may be partial.

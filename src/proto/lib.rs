@@ -30,6 +30,7 @@ mod handshake;
 pub mod internal;
 mod keys;
 pub mod limits;
+mod log;
 mod random;
 mod range_set;
 mod reach;

@@ -260,7 +260,7 @@ fn enter_link() -> Link {
     link
 }
 
-fn shell(link: &Link, host: usize, script: &str) {
+pub(crate) fn shell(link: &Link, host: usize, script: &str) {
     let arguments = ["netns", "exec", link.name(host), "sh", "-ec", script];
     let status = Command::new("ip").args(arguments).status();
     assert!(status.expect("`ip` is installed").success(), "{script}");

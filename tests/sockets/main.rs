@@ -20,6 +20,8 @@ mod failover;
 mod fairness;
 #[cfg(target_os = "linux")]
 mod flows;
+#[cfg(target_os = "linux")]
+mod independence;
 mod local_address;
 mod path_mtu;
 #[cfg(target_os = "linux")]
@@ -28,8 +30,11 @@ mod process;
 mod relayed;
 #[cfg(target_os = "linux")]
 mod shards;
+mod subscriber;
 #[cfg(target_os = "linux")]
 mod tcp;
+#[cfg(target_os = "linux")]
+mod threads;
 mod trace;
 
 /// The usual descriptor limit of a process.

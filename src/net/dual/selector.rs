@@ -20,7 +20,7 @@ struct Wakeup(mio::Waker);
 impl Wake for Wakeup {
     fn wake(self: Arc<Self>) {
         if let Err(error) = self.0.wake() {
-            tracing::warn!(%error, "cannot wake a thread that accepts or connects");
+            aqueduct_proto::log!(WARN, %error, "cannot wake a thread that accepts or connects");
         }
     }
 }

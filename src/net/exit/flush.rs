@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use aqueduct_proto::error::{CloseReason, ResetCode};
 use aqueduct_proto::time::Time;
-use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::watchdog::{self, Latch};
 use crate::delivery::{Delivered, wait};
@@ -37,6 +36,10 @@ pub(super) struct Timeouts {
 }
 
 pub(super) fn close_and_deliver(timeouts: Timeouts) {
+    // The subscriber may write these events to a stream.
+    #[cfg(not(model))]
+    crate::log::flush();
+    watchdog::heartbeat();
     // Close first, so that threads that are still writing cannot prolong the exit.
     let (pending, blocked) = close_shards(timeouts.lock);
     if timeouts.total == Some(Duration::ZERO) {
@@ -64,6 +67,9 @@ pub(super) fn close_and_deliver(timeouts: Timeouts) {
     let is_interrupted = || false;
     let mut undelivered = deliver(pending, timeouts, &is_interrupted);
     if blocked == 0 && !is_interrupted() {
+        runtime::shards()
+            .iter()
+            .for_each(|it| it.repeat_last_acks());
         let deadline = runtime::now() + FIN_TIMEOUT;
         deliver_resets(limit.map_or(deadline, |it| it.min(deadline)));
     }
@@ -87,8 +93,7 @@ fn close_shards(lock_timeout: Duration) -> (Vec<Pending>, usize) {
     for shard in &shards {
         let (own, sender, running) = (shard.clone(), sender.clone(), running.clone());
         let close = move || {
-            // Disable tracing, because the subscriber may be the code that is blocked.
-            let _ = sender.send(with_default(NoSubscriber::new(), || close_shard(&own)));
+            let _ = sender.send(close_shard(&own));
             running.count_down();
         };
         if runtime::spawn("aqueduct-exit".into(), close.clone()).is_err() {

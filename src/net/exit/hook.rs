@@ -15,7 +15,6 @@ use std::sync::mpsc::{self, Sender};
 use std::sync::{Mutex, Once};
 
 use socket2::{Domain, Socket, Type};
-use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::flush::{Timeouts, close_and_deliver};
 use super::timeouts;
@@ -61,7 +60,10 @@ pub(super) fn install() {
         // the code that registers it, does not unwind and does not call `exit`.
         let status = unsafe { libc::atexit(run) };
         if status != 0 {
-            tracing::warn!("cannot register an exit handler; unsent data will be lost at exit");
+            aqueduct_proto::log!(
+                WARN,
+                "cannot register an exit handler; unsent data will be lost at exit"
+            );
         }
     });
     OWNER.store(id, Ordering::Release);
@@ -96,8 +98,6 @@ fn is_torn_down() -> bool {
 }
 
 fn flush(timeouts: Timeouts) {
-    // Disable tracing: the subscriber may be blocked, or may need thread-locals that the exiting
-    // thread has destroyed.
-    let _ = catch_unwind(|| with_default(NoSubscriber::new(), || close_and_deliver(timeouts)));
+    let _ = catch_unwind(|| close_and_deliver(timeouts));
     FLUSHING.count_down();
 }

@@ -163,7 +163,8 @@ impl Notifier {
 fn check(result: io::Result<()>) -> bool {
     if let Some(error) = (result.as_ref().err()).filter(|it| it.kind() != io::ErrorKind::WouldBlock)
     {
-        tracing::warn!(%error, "cannot signal readiness to mio");
+        let error = error.to_string();
+        aqueduct_proto::log!(WARN, %error, "cannot signal readiness to mio");
     }
     result.is_ok()
 }

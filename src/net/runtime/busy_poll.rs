@@ -168,7 +168,9 @@ fn parse_mode(name: &str) -> Option<BusyPoll> {
         "adaptive" => Some(BusyPoll::Adaptive),
         "always" => Some(BusyPoll::Always),
         _ => {
-            tracing::warn!(
+            let name = name.to_owned();
+            aqueduct_proto::log!(
+                WARN,
                 name,
                 "ignoring AQUEDUCT_BUSY_POLL: expected off, adaptive or always"
             );

@@ -56,7 +56,8 @@ impl ShardContext {
     pub(crate) fn watch_routes(&self) {
         self.route_watch.get_or_init(|| {
             let watch = RouteWatch::open(&self.registry);
-            let watch = watch.inspect_err(|error| tracing::debug!(%error, "cannot watch routes"));
+            let watch =
+                watch.map_err(|error| aqueduct_proto::log!(DEBUG, %error, "cannot watch routes"));
             watch.ok()
         });
     }

@@ -136,7 +136,7 @@ impl<'a> EventLoop<'a> {
             Err(panic) if cfg!(model) => resume_unwind(panic),
             Err(_) => io::Error::other("panicked"),
         };
-        tracing::warn!(%error, "event loop failed; closing its connections");
+        aqueduct_proto::log!(WARN, %error, "event loop failed; closing its connections");
         None
     }
 
@@ -378,7 +378,8 @@ impl<'a> EventLoop<'a> {
             return;
         }
         if was_open {
-            tracing::warn!(peer = %conn.peer, ?now, "aborted a stalled connection: the endpoint's memory budget is exhausted");
+            let peer = conn.peer;
+            aqueduct_proto::log!(WARN, %peer, ?now, "aborted a stalled connection: the endpoint's memory budget is exhausted");
         }
         if SharedConnection::touch(&mut held) {
             self.pending.flush_later(conn.clone());

@@ -11,6 +11,7 @@ pub(super) mod group;
 )]
 pub(super) mod handover;
 mod idle;
+mod last_acks;
 pub(super) mod lingering;
 mod links;
 pub(super) mod loop_state;
@@ -36,6 +37,7 @@ use aqueduct_proto::wire::Batch;
 use self::connection_ref::{ConnectionRef, OwnedConnection};
 use self::group::ShardGroup;
 use self::handover::Sharing;
+use self::last_acks::LastAcks;
 use self::loop_state::LoopState;
 use self::orphans::Orphans;
 use super::accept_queue::AcceptQueue;
@@ -92,6 +94,7 @@ pub(crate) struct ShardState {
     sockets: SocketPool<SharedConnection>,
     orphans: Orphans,
     sharing: Sharing,
+    last_acks: LastAcks,
     /// The earliest deadline of a task that waits in `idle`.
     wake_idle_at: Option<Time>,
     /// When to check whether the shard, which has no owner, has delivered everything.
@@ -121,6 +124,7 @@ impl Shard {
                 sockets: SocketPool::default(),
                 orphans: Orphans::default(),
                 sharing: Sharing::default(),
+                last_acks: LastAcks::default(),
                 wake_idle_at: None,
                 check_expendable_at: None,
                 retries: Vec::new(),
@@ -558,7 +562,10 @@ impl ShardState {
         self.live -= 1;
         conn.record_close(&self.history);
         let time_wait_end = match record {
-            CloseRecord::TimeWait(last) => now + last.three_pto,
+            CloseRecord::TimeWait(last) => {
+                self.last_acks.add(now, conn, &last);
+                now + last.three_pto
+            }
             CloseRecord::Spent => now,
         };
         self.time_wait_end = self.time_wait_end.max(time_wait_end);

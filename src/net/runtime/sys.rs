@@ -9,6 +9,8 @@ pub(crate) mod clock;
 pub mod model;
 mod namespace;
 pub(crate) mod process;
+#[cfg(all(target_os = "linux", not(model)))]
+mod scheduling;
 #[cfg(not(model))]
 mod slabs;
 pub(super) mod socket;
@@ -30,6 +32,7 @@ use std::sync::PoisonError;
 
 pub(crate) use namespace::Namespace;
 pub(super) use process::Process;
+pub use threads::reset_scheduling;
 pub(crate) use threads::spawn;
 #[cfg(feature = "tokio")]
 pub(crate) use threads::without_signals;

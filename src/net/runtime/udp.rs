@@ -2,6 +2,7 @@
 //!
 //! Any thread may send. While the send buffer is full, the socket is *stalled*: unsent packets are
 //! queued here in order, no new ones are built, and the event loop sends them when there is space.
+//! Connections that have little part in this continue in the [`reserve`].
 //! A full device queue affects only the connections that are routed through it. They wait in the
 //! [`retry_queue`], and the others continue.
 
@@ -12,6 +13,7 @@ pub(super) mod failover;
 mod offload;
 pub(super) mod pool;
 mod reopen;
+pub(super) mod reserve;
 mod retry_queue;
 pub(super) mod spare;
 
@@ -30,6 +32,7 @@ use aqueduct_proto::wire::{Batch, Transmit};
 use self::credit::SharedCredit;
 use self::drops::Drops;
 use self::failover::Alternatives;
+use self::reserve::Reserve;
 use self::retry_queue::RetryQueue;
 use super::sys::socket::{
     IcmpReport, Receiver, RecvBatch, Remaining, SendFailure, Socket, SocketOptions,
@@ -66,6 +69,7 @@ pub(crate) struct UdpIo<W> {
     stalled: AtomicBool,
     send_queue: Mutex<SendQueue<W>>,
     retry_queue: RetryQueue<W>,
+    reserve: Reserve,
     /// Whether `without_offload` has entries. This avoids taking its lock on the hot path.
     has_pauses: AtomicBool,
     without_offload: Mutex<VecDeque<(IpAddr, Time)>>,
@@ -114,7 +118,8 @@ pub(crate) enum Sent {
     All,
     /// The send buffer is full, and the rest of the batch has been queued.
     Stalled,
-    /// The device queue refused these datagrams. They are lost unless passed to [`UdpIo::hold`].
+    /// The device queue or the reserve refused these datagrams. They are lost unless passed to
+    /// [`UdpIo::hold`].
     Congested(Unsent),
     /// The datagrams exceed the interface's MTU. The field `before` counts the datagrams that were
     /// sent before the failure.
@@ -123,6 +128,9 @@ pub(crate) enum Sent {
     /// counts the datagrams that were sent before the failure. The others are treated as lost.
     NoRoute { before: usize },
 }
+
+/// The index of a further socket, or `None` for the first one, and the destination.
+type Via<'a> = (Option<usize>, &'a Transmit);
 
 /// Where and why the sending of a batch stopped.
 struct PartialSend {
@@ -175,6 +183,7 @@ impl<W> UdpIo<W> {
             stalled: AtomicBool::new(false),
             send_queue: Mutex::default(),
             retry_queue: RetryQueue::default(),
+            reserve: Reserve::default(),
             has_pauses: AtomicBool::new(false),
             without_offload: Mutex::default(),
             drops: Drops::default(),
@@ -185,7 +194,7 @@ impl<W> UdpIo<W> {
         })
     }
 
-    /// Also receives from `further`, which are registered with this socket's token.
+    /// Also uses `further`, which are registered with this socket's token.
     #[cfg(all(target_os = "linux", not(feature = "_portable"), not(model)))]
     pub(crate) fn pool_with(&self, registry: &Registry, further: &[Socket]) {
         if let Some(socket) = self.write_socket().as_mut() {
@@ -226,17 +235,27 @@ impl<W> UdpIo<W> {
             return;
         }
         if let Err(error) = registry.deregister(&mut socket) {
-            tracing::debug!(%error, "a socket could not be deregistered");
+            aqueduct_proto::log!(DEBUG, %error, "a socket could not be deregistered");
         }
     }
 
-    /// Sends a batch, and queues the rest if the send buffer fills. The caller must then schedule a
-    /// retry.
+    /// Sends a batch. If the send buffer fills, the rest goes to the reserve if `qualifies` agrees,
+    /// and is otherwise queued. The caller must then schedule a retry.
     #[inline]
-    pub(crate) fn send(&self, now: Time, to: &Transmit, batch: &Batch) -> Sent {
+    pub(crate) fn send(
+        &self,
+        now: Time,
+        to: &Transmit,
+        batch: &Batch,
+        qualifies: impl FnOnce() -> bool,
+    ) -> Sent {
         let to = self.with_needed_source(to);
-        match self.try_send(now, &to, batch.bytes(), batch.segment_size()) {
+        match self.try_send(now, (None, &to), batch.bytes(), batch.segment_size()) {
             Ok(()) => Sent::All,
+            Err(PartialSend {
+                at,
+                why: StopReason::Full,
+            }) if self.has_reserve() && qualifies() => self.finish_in_reserve(now, to, batch, at),
             Err(partial) => self.on_partial_send(to, batch, &partial),
         }
     }
@@ -316,7 +335,7 @@ impl<W> UdpIo<W> {
     pub(crate) fn flush(&self, now: Time) -> Option<Vec<Arc<W>>> {
         let mut send_queue = lock(&self.send_queue);
         while let Some(mut unsent) = send_queue.unsent.pop_front() {
-            let sent = self.try_send(now, &unsent.to, &unsent.bytes, unsent.segment);
+            let sent = self.try_send(now, (None, &unsent.to), &unsent.bytes, unsent.segment);
             let Err(partial) = sent else { continue };
             unsent.bytes.drain(..partial.at);
             match partial.why {
@@ -358,7 +377,7 @@ impl<W> UdpIo<W> {
             return;
         };
         if let Err(error) = registry.reregister(socket, self.token, interest) {
-            tracing::warn!(%error, "cannot register a socket for write readiness");
+            aqueduct_proto::log!(WARN, %error, "cannot register a socket for write readiness");
         }
     }
 
@@ -423,13 +442,13 @@ impl<W> UdpIo<W> {
     fn try_send(
         &self,
         now: Time,
-        to: &Transmit,
+        via: Via<'_>,
         bytes: &[u8],
         segment: usize,
     ) -> Result<(), PartialSend> {
         match bytes.len() > segment {
-            true => self.try_send_batch(now, to, bytes, segment),
-            false => check_progress(self.send_once(to, bytes, segment), 0),
+            true => self.try_send_batch(now, via, bytes, segment),
+            false => check_progress(self.send_once(via, bytes, segment), 0),
         }
     }
 
@@ -438,24 +457,24 @@ impl<W> UdpIo<W> {
     fn try_send_batch(
         &self,
         now: Time,
-        to: &Transmit,
+        via: Via<'_>,
         bytes: &[u8],
         segment: usize,
     ) -> Result<(), PartialSend> {
         let mut refused = false;
-        if !self.is_paused(now, to.to.ip()) {
-            match self.send_once(to, bytes, segment) {
+        if !self.is_paused(now, via.1.to.ip()) {
+            match self.send_once(via, bytes, segment) {
                 Err(SendFailure::Offload) => refused = true,
                 sent => return check_progress(sent, 0),
             }
         }
         for (index, datagram) in bytes.chunks(segment.max(1)).enumerate() {
-            let sent = self.send_once(to, datagram, segment);
+            let sent = self.send_once(via, datagram, segment);
             check_progress(sent, index * segment)?;
             // The error for unsupported GSO also occurs if a batch is too large or has no route. So
             // disable GSO only once a single datagram has been sent successfully.
             if sent.is_ok() && std::mem::take(&mut refused) {
-                self.pause_offload(now, to.to.ip());
+                self.pause_offload(now, via.1.to.ip());
             }
         }
         Ok(())
@@ -463,14 +482,14 @@ impl<W> UdpIo<W> {
 
     /// Sends, and retries once if the error may have been an ICMP report about an earlier packet.
     #[inline(always)]
-    fn send_once(&self, to: &Transmit, bytes: &[u8], segment: usize) -> Result<(), SendFailure> {
+    fn send_once(&self, via: Via<'_>, bytes: &[u8], segment: usize) -> Result<(), SendFailure> {
         let socket = self.read_socket();
         let Some(socket) = socket.as_ref() else {
             return Err(SendFailure::Lost);
         };
-        match self.send_raw(socket, to, bytes, segment) {
+        match self.send_raw(socket, via, bytes, segment) {
             Err(SendFailure::EarlierIcmp | SendFailure::TooLarge | SendFailure::NoRoute) => {
-                self.send_again(socket, to, bytes, segment)
+                self.send_again(socket, via, bytes, segment)
             }
             sent => sent,
         }
@@ -480,11 +499,11 @@ impl<W> UdpIo<W> {
     fn send_again(
         &self,
         socket: &Socket,
-        to: &Transmit,
+        via: Via<'_>,
         bytes: &[u8],
         segment: usize,
     ) -> Result<(), SendFailure> {
-        self.send_raw(socket, to, bytes, segment)
+        self.send_raw(socket, via, bytes, segment)
     }
 
     /// Marks the socket as stalled.
@@ -503,7 +522,7 @@ impl<W> UdpIo<W> {
     fn send_raw(
         &self,
         socket: &Socket,
-        to: &Transmit,
+        via: Via<'_>,
         bytes: &[u8],
         segment: usize,
     ) -> Result<(), SendFailure> {
@@ -511,7 +530,10 @@ impl<W> UdpIo<W> {
         if let Some(fault) = lock(&self.faults).pop_front() {
             return Err(fault);
         }
-        socket.send(to, bytes, segment)
+        match via {
+            (None, to) => socket.send(to, bytes, segment),
+            (Some(index), to) => socket.send_on_further(index, to, bytes, segment),
+        }
     }
 
     #[inline]

@@ -37,7 +37,7 @@ impl axum::serve::Listener for Listener {
             // A peer cannot cause an `accept` error, so this one means that the event loop has
             // ended and no connection will ever arrive.
             Err(error) => {
-                tracing::error!(%error, "the listener has stopped accepting connections");
+                aqueduct_proto::log!(ERROR, %error, "the listener has stopped accepting connections");
                 std::future::pending().await
             }
         }

@@ -107,6 +107,12 @@ impl Connection {
         }
     }
 
+    /// Returns whether a probe timeout has packets to send.
+    #[doc(hidden)]
+    pub fn has_timeout_probe(&self) -> bool {
+        self.probes_due > 0
+    }
+
     /// Returns the statistics of loss recovery, without those of a controller that is not in use.
     pub(super) fn recovery_snapshot(&self) -> RecoverySnapshot {
         let mut snapshot = self.recovery.snapshot();

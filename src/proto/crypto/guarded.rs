@@ -63,7 +63,8 @@ fn guard<T>(call: impl FnOnce() -> T) -> Result<T, SecureError> {
         let text = payload.downcast_ref::<String>().map(String::as_str);
         let text = text.or(payload.downcast_ref::<&str>().copied());
         let panic = String::from_iter(text.unwrap_or_default().chars().take(MESSAGE_CHARS_MAX));
-        tracing::warn!(target: "aqueduct::secure", ?panic, "a TLS callback panicked");
-        SecureError::Failed(format!("a TLS callback panicked: {panic:?}").into())
+        let error = SecureError::Failed(format!("a TLS callback panicked: {panic:?}").into());
+        crate::log!(WARN, target: "aqueduct::secure", ?panic, "a TLS callback panicked");
+        error
     })
 }

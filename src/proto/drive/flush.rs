@@ -107,7 +107,10 @@ fn reason_to_stop(
     if connection.may_use_tcp() {
         update_links(connection, now, sockets);
     }
-    let room = sockets.room(connection.transport());
+    let room = match sockets.room(connection.transport()) {
+        Room::Full => sockets.room_in_reserve(connection),
+        room => room,
+    };
     (room != Room::Free || connection.poll_drained(now)).then_some(room)
 }
 

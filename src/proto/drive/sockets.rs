@@ -28,6 +28,11 @@ pub trait Sockets: Sized {
         Room::Free
     }
 
+    /// Returns whether a connection that has found the socket full may send in another way.
+    fn room_in_reserve(&mut self, _connection: &Connection) -> Room {
+        Room::Full
+    }
+
     /// Returns whether the application is waiting to read, and so may respond soon.
     fn has_reader(&self) -> bool {
         false

@@ -297,8 +297,8 @@ impl Tls {
         // Anyone can forge the source of a SYN, and tools ban the addresses in this log.
         let is_validated = self.unvalidated.is_none();
         let peer = is_validated.then_some(tracing::field::display(cx.remote));
-        tracing::info!(target: "aqueduct::secure", peer, %error, "refused a secure connection");
-        self.refusal = Some(error);
+        self.refusal = Some(error.clone());
+        crate::log!(INFO, target: "aqueduct::secure", peer, %error, "refused a secure connection");
         // A forged SYN keeps its place, which limits the work that such SYNs can cause.
         if is_validated {
             cx.actions.push(Action::ReportRefusal);

@@ -224,7 +224,7 @@ impl Routing {
         if let Some(tcp) = &mut self.tcp {
             tcp.stall = Stall::after_move(now);
             if std::mem::replace(&mut tcp.logged, transport) != transport {
-                tracing::info!(target: "aqueduct::transport", %peer, "using {transport}");
+                crate::log!(INFO, target: "aqueduct::transport", %peer, "using {transport}");
             }
         }
         self.tcp.is_some()

@@ -4,7 +4,7 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
-use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,12 +114,12 @@ pub struct Traces(Arc<Open>);
 impl Traces {
     /// Creates a destination that writes each trace to the output that `open` returns for it.
     ///
-    /// `open` returns `None` to skip a connection. If it fails, a warning is logged and the
-    /// connection continues without a trace.
+    /// `open` returns `None` to skip a connection. If it or the output fails or panics, a warning is
+    /// logged and the connection continues without a trace.
     ///
-    /// The threads that drive a connection write its trace in chunks of 64 KiB while holding the
-    /// connection's lock, so an output that blocks stalls the connection. If the output may block,
-    /// pass the data to another thread.
+    /// The event loop calls `open`, and writes each trace in chunks of 64 KiB. An output that blocks
+    /// therefore stalls all its connections. If the output may block, or is itself a stream, pass
+    /// the data to another thread.
     pub fn new(
         open: impl Fn(&About) -> io::Result<Option<Box<dyn io::Write + Send>>>
         + Send
@@ -143,8 +143,13 @@ impl Traces {
     }
 
     pub(crate) fn open(&self, about: &About) -> io::Result<Option<Box<dyn io::Write + Send>>> {
-        (self.0)(about)
+        guarded(|| (self.0)(about))
     }
+}
+
+/// Turns a panic of the application's output into an error, which ends only that trace.
+pub(super) fn guarded<T>(call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err(io::Error::other("panicked")))
 }
 
 impl fmt::Debug for Traces {

@@ -22,7 +22,8 @@ impl Tracer {
         let writer = match traces.open(about) {
             Ok(writer) => writer.map(|output| Box::new(Writer::new(output, about))),
             Err(error) => {
-                tracing::warn!(%error, remote = %about.remote, "cannot open the trace output");
+                let remote = about.remote;
+                crate::log!(WARN, %error, %remote, "cannot open the trace output");
                 None
             }
         };

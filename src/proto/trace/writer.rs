@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
+use super::destination::guarded;
 use super::qlog;
 use crate::time::Time;
 use crate::trace::{About, Record};
@@ -79,10 +80,10 @@ impl<W: io::Write> Writer<W> {
         let Some(output) = &mut self.output else {
             return;
         };
-        let written = output.write_all(&self.buffer).and_then(|()| output.flush());
+        let written = guarded(|| output.write_all(&self.buffer).and_then(|()| output.flush()));
         self.buffer.clear();
         if let Err(error) = written {
-            tracing::warn!(%error, "cannot write the trace; tracing stopped");
+            crate::log!(WARN, %error, "cannot write the trace; tracing stopped");
             self.output = None;
             self.buffer = Vec::new();
         }

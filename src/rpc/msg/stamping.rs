@@ -82,7 +82,7 @@ where
             // The local clock has no room for more processes. That is not this peer's fault, so
             // keep the connection open.
             Err(ClockError::Full) => {
-                tracing::warn!("the vector clock is full; ignoring new processes")
+                aqueduct_proto::log!(WARN, "the vector clock is full; ignoring new processes")
             }
             Err(_) => return Err("invalid logical timestamp"),
             Ok(_) => {}

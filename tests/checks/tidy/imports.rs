@@ -34,6 +34,7 @@ const PROTO_BASE: &[&str] = &[
     "range_set",
     "config",
     "limits",
+    "log",
     "error",
     "crypto",
     "random",
@@ -134,7 +135,7 @@ fn core_modules_import_only_lower_layers() {
             Some((_, below)) => PROTO_BASE.contains(&to) || below.contains(&to),
             None if from == "backoff" => to == "limits",
             None if from == "timers" => to == "time",
-            None if from == "crypto" => to == "error",
+            None if from == "crypto" => ["error", "log"].contains(&to),
             None => {
                 from == "config"
                     && ["time", "limits", "congestion", "trace", "crypto"].contains(&to)

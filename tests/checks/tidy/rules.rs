@@ -83,7 +83,6 @@ fn deterministic_code_has_no_randomness_threads_or_sockets() {
             "Mutex",
             "RwLock",
             "Condvar",
-            "OnceLock",
             "LazyLock",
             "RandomState",
             "thread::spawn",
@@ -93,6 +92,10 @@ fn deterministic_code_has_no_randomness_threads_or_sockets() {
             "quinn_udp::",
             "socket2::",
         ];
+        // No output of the core depends on where its log goes.
+        if source.name != "src/proto/log.rs" {
+            patterns.push("OnceLock");
+        }
         if !HASH_MAPS.contains(&source.name.as_str()) {
             patterns.extend(["HashMap", "HashSet"]);
         }
@@ -102,6 +105,26 @@ fn deterministic_code_has_no_randomness_threads_or_sockets() {
         found,
         "Take seeds, time and datagrams as arguments, and use ordered maps.",
     );
+}
+
+/// A subscriber may block, panic or write to a stream, so only the log's own thread calls it.
+#[test]
+fn transport_calls_the_subscriber_only_through_the_log_queue() {
+    let crates = ["src/proto", "src/net", "src/secure", "src/rpc"];
+    let sources = crates.into_iter().flat_map(implementation);
+    let exempt = [
+        "src/proto/log.rs",
+        "src/net/log.rs",
+        "src/proto/recovery/ecn.rs",
+    ];
+    let sources = sources.filter(|it| !exempt.contains(&it.name.as_str()));
+    // This function only wraps the value of a field.
+    let is_direct = |line: &str| {
+        let code = line.split("//").next().unwrap_or_default();
+        (code.replace("tracing::field::display", "")).contains("tracing::")
+    };
+    let found = sources.flat_map(|source| source.find_lines(is_direct));
+    assert_none(found, "Use the macro `log!` of aqueduct-proto.");
 }
 
 #[test]

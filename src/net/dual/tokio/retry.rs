@@ -14,7 +14,8 @@ pub(super) fn pause_after(error: &io::Error) -> Option<Sleep> {
         // A client has left the queue, which must not delay the others.
         ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset => None,
         _ => {
-            tracing::error!(%error, "cannot accept a connection");
+            let error = error.to_string();
+            aqueduct_proto::log!(ERROR, %error, "cannot accept a connection");
             Some(sleep(ACCEPT_PAUSE))
         }
     }

@@ -88,8 +88,9 @@ impl SharedConnection {
 
 /// Classifies the error that ends the link to `remote`.
 pub(crate) fn link_error(remote: SocketAddr, error: &io::Error) -> LinkError {
-    tracing::debug!(%error, %remote, "a TCP connection has ended");
-    match error.kind() {
+    let kind = error.kind();
+    aqueduct_proto::log!(DEBUG, error = %kind, %remote, "a TCP connection has ended");
+    match kind {
         io::ErrorKind::ConnectionRefused | io::ErrorKind::InvalidData => LinkError::Refused,
         io::ErrorKind::HostUnreachable => LinkError::Unreachable(Unreachable::Host),
         io::ErrorKind::NetworkUnreachable => LinkError::Unreachable(Unreachable::Network),

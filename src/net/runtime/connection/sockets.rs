@@ -15,6 +15,7 @@ use crate::runtime::sys::socket::route_error;
 use crate::runtime::udp;
 use crate::runtime::udp::credit::Share;
 use crate::runtime::udp::failover::UdpCarriers;
+use crate::runtime::udp::reserve::qualifies;
 
 /// A connection's standing among the users of its socket.
 #[derive(Debug, Default)]
@@ -24,7 +25,7 @@ pub(super) struct SocketUse {
     deficit: usize,
     /// The connection waits for space in the socket's send buffer.
     pub(super) parked: bool,
-    /// The connection waits for space in a device queue.
+    /// The connection waits for space in a device queue, or in the reserve.
     pub(super) congested: bool,
     /// The connection's share of the socket's receive buffer. Boxed, because most connections never
     /// need one.
@@ -50,6 +51,8 @@ pub(super) struct ConnectionSockets<'a> {
     now: Time,
     quantum: usize,
     sent: usize,
+    /// The next batch goes to the reserve.
+    is_in_reserve: bool,
     effects: Effects,
 }
 
@@ -77,6 +80,7 @@ impl<'a> ConnectionSockets<'a> {
             now,
             quantum,
             sent,
+            is_in_reserve: false,
             effects: Effects::default(),
         }
     }
@@ -92,7 +96,14 @@ impl<'a> ConnectionSockets<'a> {
         to: &Transmit,
         batch: &mut Batch,
     ) -> SendOutcome {
-        match self.udp.send(self.now, to, batch) {
+        let (now, len) = (self.now, batch.bytes().len());
+        let sent = match self.is_in_reserve {
+            true => self.udp.send_in_reserve(now, to, batch),
+            false => (self.udp).send(now, to, batch, || {
+                qualifies(&connection.info(now), len, false)
+            }),
+        };
+        match sent {
             udp::Sent::All => SendOutcome::All,
             sent => self.on_unsent(connection, to, sent),
         }
@@ -179,6 +190,7 @@ impl Sockets for ConnectionSockets<'_> {
 
     #[inline]
     fn room(&mut self, transport: Transport) -> Room {
+        self.is_in_reserve = false;
         // Even if the socket has space by now, connections that queued earlier send first.
         let is_waiting = self.socket_use.is_waiting();
         if self.sent >= self.quantum {
@@ -192,6 +204,20 @@ impl Sockets for ConnectionSockets<'_> {
         match is_waiting || (self.udp.is_stalled() && transport == Transport::Udp && self.park()) {
             true => Room::Full,
             false => Room::Free,
+        }
+    }
+
+    /// The connection keeps its place in the first socket's queue, in case it stops qualifying.
+    #[cold]
+    fn room_in_reserve(&mut self, connection: &Connection) -> Room {
+        let is_probe = connection.has_timeout_probe();
+        self.is_in_reserve = self.udp.has_reserve()
+            && !self.socket_use.congested
+            && qualifies(&connection.info(self.now), 0, is_probe);
+        match self.is_in_reserve {
+            true if self.sent >= self.quantum => Room::QuantumSpent,
+            true => Room::Free,
+            false => Room::Full,
         }
     }
 

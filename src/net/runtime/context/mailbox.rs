@@ -152,7 +152,8 @@ impl Mailbox {
 }
 
 fn report(error: &io::Error) {
-    tracing::warn!(%error, "cannot wake the event loop");
+    let error = error.to_string();
+    aqueduct_proto::log!(WARN, %error, "cannot wake the event loop");
 }
 
 #[cfg(test)]

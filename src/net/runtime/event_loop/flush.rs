@@ -73,6 +73,9 @@ impl EventLoop<'_> {
             self.flush_socket(&udp, now);
         }
         for udp in self.pending.take_retries() {
+            if udp.take_reserve_request() {
+                self.shard.open_reserve();
+            }
             let freed = if udp.is_congested() {
                 udp.retry(now)
             } else {

@@ -51,7 +51,7 @@ impl EventLoop<'_> {
         let context = &self.shard.context;
         let socket = (link.socket, link.remote);
         if let Err(error) = (context.links).add_accepted(&context.registry, socket, link.since) {
-            tracing::debug!(%error, "cannot take over a TCP connection");
+            aqueduct_proto::log!(DEBUG, %error, "cannot take over a TCP connection");
         }
         self.shard.schedule_housekeeping(&self.shard.lock());
     }

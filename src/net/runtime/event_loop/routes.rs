@@ -291,13 +291,17 @@ impl Routes<'_> {
         (self.state.history).with(direction, |totals| count(&mut totals.udp));
     }
 
-    /// Sends the endpoint's stateless reply. Under backpressure it may be dropped, like any packet.
+    /// Sends the endpoint's stateless reply. Its peer has just been heard, so it may use the reserve.
+    /// Under backpressure it may be dropped, like any packet.
     fn send_reply(&mut self, to: &Transmit) {
-        if self.udp.is_stalled() {
-            return;
-        }
-        self.count_stateless(|udp| udp.on_sent(1, self.state.reply.bytes().len()));
-        if self.udp.send(self.now, to, &self.state.reply) == Sent::Stalled {
+        let (udp, reply) = (self.udp, &self.state.reply);
+        let sent = match udp.is_stalled() {
+            false => udp.send(self.now, to, reply, || true),
+            true if udp.has_reserve() => udp.send_in_reserve(self.now, to, reply),
+            true => return,
+        };
+        self.count_stateless(|udp| udp.on_sent(1, reply.bytes().len()));
+        if matches!(sent, Sent::Stalled | Sent::Congested(_)) {
             self.shard.on_stall(self.state, self.now, self.udp);
             self.shard.schedule_housekeeping(self.state);
         }

@@ -75,6 +75,7 @@ impl Handover {
         let downgrade = |(shard, udp): &(_, _)| (Arc::downgrade(shard), Arc::downgrade(udp));
         self.shards = parts.iter().map(downgrade).collect();
         self.port.reserve();
+        parts.iter().for_each(|(_, udp)| udp.set_has_reserve(true));
         if !further.is_empty() {
             self.add_further(further);
         }
@@ -82,18 +83,22 @@ impl Handover {
         for (shard, udp) in parts {
             let sharing = &mut shard.lock().sharing;
             sharing.handover = Some(handover.clone());
-            sharing.datagrams_max = udp.receive_buffer / DATAGRAM_CHARGE;
+            sharing.datagrams_max = match SharedPort::is_small(parts.len(), udp.receive_buffer) {
+                true => udp.receive_buffer / DATAGRAM_CHARGE,
+                false => usize::MAX,
+            };
         }
     }
 
-    /// Multiplies a small receive buffer with further sockets. Only the first call has an effect.
+    /// Multiplies the buffers with further sockets. Only the first call has an effect.
     fn add_further(&self, inherited: Vec<Socket>) {
         if self.has_tried_further.swap(true, Ordering::Relaxed) {
             return;
         }
         let parts = self.parts();
+        let forgo_reserve = || parts.iter().for_each(|(_, udp)| udp.set_has_reserve(false));
         if parts.len() < self.shards.len() {
-            return;
+            return forgo_reserve();
         }
         let register = |index: usize, socket: &mut Socket| {
             let (shard, udp) = &parts[index];
@@ -106,6 +111,9 @@ impl Handover {
             .port
             .add_further(&parts[0].1.options, inherited, register);
         self.port.reserve();
+        if !added.as_ref().is_ok_and(|it| !it.is_empty()) {
+            forgo_reserve();
+        }
         match added {
             Ok(further) => parts
                 .iter()
@@ -113,10 +121,11 @@ impl Handover {
                 .for_each(|((shard, udp), sockets)| {
                     udp.pool_with(&shard.context.registry, &sockets);
                 }),
-            Err(error) => tracing::warn!(
+            Err(error) => aqueduct_proto::log!(
+                WARN,
                 target: "aqueduct::transport",
                 %error,
-                "cannot add sockets to a busy listener; raise sysctl net.core.rmem_max"
+                "cannot add sockets to a busy listener; its connections share one socket's buffers"
             ),
         }
     }
@@ -157,7 +166,7 @@ impl Handover {
         let started = channel.clear_timeout();
         let started = started.and_then(|()| spawn("aqueduct-relay".into(), receive));
         if let Err(error) = started.and_then(|()| channel.send_ids(&ids)) {
-            tracing::warn!(%error, "cannot hand the port over to another process");
+            aqueduct_proto::log!(WARN, %error, "cannot hand the port over to another process");
             self.remove_successor(channel);
         }
     }
@@ -223,6 +232,14 @@ impl Shard {
         }
     }
 
+    /// Adds the sockets whose send buffers are the reserve.
+    pub(crate) fn open_reserve(&self) {
+        let handover = self.lock().sharing.handover.clone();
+        if let Some(handover) = handover {
+            handover.add_further(Vec::new());
+        }
+    }
+
     /// Lets another process bind the shard's address. No shard of that address may be listening.
     pub(crate) fn offer_port(&self) {
         let Some(handover) = self.lock().sharing.handover.clone() else {
@@ -231,7 +248,7 @@ impl Shard {
         let served = handover.clone();
         let serve = |offer: Arc<_>| spawn("aqueduct-offer".into(), move || served.serve(&offer));
         if let Err(error) = handover.port.offer(serve) {
-            tracing::warn!(%error, "the port stays in use until its connections end");
+            aqueduct_proto::log!(WARN, %error, "the port stays in use until its connections end");
         }
     }
 
@@ -263,7 +280,7 @@ fn local_id(conn: &SharedConnection) -> ConnectionId {
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
     handover: Option<Arc<Handover>>,
-    /// How many datagrams the shard's first socket holds.
+    /// How many datagrams the shard's first socket holds, if further sockets would add to that.
     datagrams_max: usize,
     /// The connections in TIME_WAIT, each with the time until which its peer may need a reply.
     closed: VecDeque<(Time, ConnectionId)>,

@@ -38,6 +38,8 @@ impl Handover {
 impl Shard {
     pub(crate) fn fit_sockets_to_connections(&self) {}
 
+    pub(crate) fn open_reserve(&self) {}
+
     pub(crate) fn offer_port(&self) {}
 
     pub(crate) fn withdraw_port(&self) -> bool {

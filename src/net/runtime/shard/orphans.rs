@@ -181,7 +181,7 @@ impl Shard {
         };
         drop(held);
         // A full send buffer needs a retry. Any other failure is treated as loss of the probe.
-        if shared.send(now, &to, &state.reply) == Sent::Stalled {
+        if shared.send(now, &to, &state.reply, || false) == Sent::Stalled {
             self.on_stall(state, now, &shared);
             self.schedule_housekeeping(state);
         }

@@ -284,6 +284,22 @@ impl Socket {
         self.enable_reuse_port()
     }
 
+    /// Returns 0, because only Linux has further sockets.
+    pub(crate) fn further(&self) -> usize {
+        0
+    }
+
+    /// Always fails on this platform.
+    pub(crate) fn send_on_further(
+        &self,
+        _index: usize,
+        _to: &aqueduct_proto::wire::Transmit,
+        _bytes: &[u8],
+        _segment: usize,
+    ) -> Result<(), SendFailure> {
+        Err(SendFailure::Full)
+    }
+
     /// Takes one entry from the error queue. On Linux, it also handles a shared port.
     pub(crate) fn next_error(&self, into: &mut Receiver) -> Option<IcmpReport> {
         self.receive_error(into)

@@ -65,7 +65,7 @@ impl Standby {
     /// Ends the current or the next wait.
     pub(crate) fn wake(&self) {
         if let Err(error) = self.wakeup.write(1) {
-            tracing::warn!(%error, "cannot wake the background thread");
+            aqueduct_proto::log!(WARN, %error, "cannot wake the background thread");
         }
     }
 

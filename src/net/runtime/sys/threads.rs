@@ -1,12 +1,14 @@
 //! Starts the library's threads.
 //!
-//! They block all signals except those for faults and profiling.
+//! They block all signals except those for faults and profiling. On Linux, they take the scheduling
+//! of the process, and not that of their caller.
 //!
 //! | Thread | Purpose |
 //! |---|---|
 //! | `aqueduct-N` | Drives a shard in the background |
 //! | `aqueduct-spare` | Drives the shards of all tokio runtimes that are blocked or parked |
 //! | `aqueduct-exit` | Starts with the first socket, and closes the streams at the exit |
+//! | `aqueduct-log` | Calls the `tracing` subscriber, while events are queued |
 //! | `aqueduct-offer` | Offers a dropped listener's sockets to other processes, for a restart |
 //! | `aqueduct-relay` | Relays packets after a restart, in the old and in the new process |
 //! | `aqueduct-lookup` | Resolves a host name for a cluster or a tunnel, or for an async call outside a tokio runtime |
@@ -18,9 +20,19 @@ use super::Builder;
 
 /// Starts a detached thread of the library.
 pub(crate) fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let run = move || {
+        reset_scheduling();
+        run();
+    };
     // The system's error has the kind `WouldBlock`, after which a caller would wait for an event.
     without_signals(|| Builder::new().name(name).spawn(run).map(drop))
         .map_err(|error| io::Error::other(format!("cannot start a thread: {error}")))
+}
+
+/// Gives the calling thread the scheduling of its process, as far as the system allows.
+pub fn reset_scheduling() {
+    #[cfg(all(target_os = "linux", not(model)))]
+    super::scheduling::reset();
 }
 
 /// Calls `spawn` with all signals blocked except faults and `SIGPROF`, so that the new thread

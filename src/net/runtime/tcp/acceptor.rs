@@ -127,7 +127,7 @@ impl Bound {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return None,
                 Err(error) => {
-                    tracing::debug!(%error, "cannot accept a TCP connection");
+                    aqueduct_proto::log!(DEBUG, %error, "cannot accept a TCP connection");
                     return Some(now + ACCEPT_PAUSE);
                 }
             }

@@ -205,7 +205,7 @@ impl Drop for Driver {
         if self.shard.check_finished() {
             self.shard.end();
         } else if let Err(error) = thread::serve(&self.shard) {
-            tracing::warn!(%error, "cannot start a thread for the streams of a dropped runtime");
+            aqueduct_proto::log!(WARN, %error, "cannot start a thread for the streams of a dropped runtime");
             self.shard.end();
         }
     }

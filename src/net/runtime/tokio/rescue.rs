@@ -142,7 +142,7 @@ impl Rescue {
     fn send(&self, message: Message) {
         lock(&self.messages).push(message);
         if let Err(error) = self.wakeup.write(1) {
-            tracing::warn!(%error, "cannot wake the rescue thread");
+            aqueduct_proto::log!(WARN, %error, "cannot wake the rescue thread");
         }
     }
 
@@ -151,7 +151,7 @@ impl Rescue {
         let mut event = EpollEvent::new(flags | EpollFlags::EPOLLONESHOT, key);
         let descriptor = shard.context.registry.as_fd();
         if let Err(error) = self.epoll.modify(descriptor, &mut event) {
-            tracing::warn!(%error, "the rescue thread cannot watch an event loop");
+            aqueduct_proto::log!(WARN, %error, "the rescue thread cannot watch an event loop");
         }
     }
 }
@@ -172,7 +172,9 @@ impl Worker {
             let count = match self.rescue.epoll.wait(&mut events, self.timeout()) {
                 Ok(count) => count,
                 Err(Errno::EINTR) => 0,
-                Err(error) => return tracing::warn!(%error, "the rescue thread has stopped"),
+                Err(error) => {
+                    return aqueduct_proto::log!(WARN, %error, "the rescue thread has stopped");
+                }
             };
             for event in &events[..count] {
                 match event.data() {

@@ -75,7 +75,7 @@ impl<W> Carriers for UdpCarriers<'_, W> {
         let permit = Permit::acquire(peer)?;
         let opened = self.udp.open_trial(self.registry, (index, peer), permit);
         opened.map_err(|error| {
-            tracing::debug!(%error, %peer, "cannot open a trial socket");
+            aqueduct_proto::log!(DEBUG, %error, %peer, "cannot open a trial socket");
             TrialError::Unreachable
         })
     }
@@ -139,7 +139,7 @@ impl<W> UdpIo<W> {
     pub(crate) fn send_on_trial(&self, to: &Transmit, batch: &Batch) {
         let sent = self.with_spare(|socket| socket.send(to, batch.bytes(), batch.segment_size()));
         if let Some(Err(error)) = sent {
-            tracing::debug!(?error, "cannot send on a trial socket");
+            aqueduct_proto::log!(DEBUG, ?error, "cannot send on a trial socket");
         }
     }
 
@@ -196,12 +196,13 @@ impl<W> UdpIo<W> {
             self.token,
             Interest::READABLE,
         )) {
-            tracing::debug!(%error, "cannot hand a socket's settings to its replacement");
+            aqueduct_proto::log!(DEBUG, %error, "cannot hand a socket's settings to its replacement");
         }
         let (local, peer) = (in_use.local_addr().ok(), addresses.first());
         *source = local.map(|it| it.ip());
-        let peer = peer.or(self.options.peer.as_ref());
-        tracing::info!(
+        let peer = peer.copied().or(self.options.peer);
+        aqueduct_proto::log!(
+            INFO,
             ?local,
             ?peer,
             "a connection has failed over to a new socket"

@@ -25,7 +25,8 @@ static IS_OFF: LazyLock<bool> =
         Ok("off") => true,
         Ok("on") | Err(_) => false,
         Ok(name) => {
-            tracing::warn!(name, "ignoring AQUEDUCT_OFFLOAD: expected on or off");
+            let name = name.to_owned();
+            aqueduct_proto::log!(WARN, name, "ignoring AQUEDUCT_OFFLOAD: expected on or off");
             false
         }
     });
@@ -49,7 +50,7 @@ impl<W> UdpIo<W> {
 
     /// Disables GSO for this destination for [`OFFLOAD_PAUSE`].
     pub(super) fn pause_offload(&self, now: Time, ip: IpAddr) {
-        tracing::info!(%ip, "this path refuses offloaded batches; sending datagram by datagram");
+        aqueduct_proto::log!(INFO, %ip, "this path refuses offloaded batches; sending datagram by datagram");
         let mut paths = lock(&self.without_offload);
         if paths.len() == OFFLOAD_PATHS_MAX {
             paths.pop_front();

@@ -27,7 +27,7 @@ impl<W> UdpIo<W> {
         match self.replace(registry) {
             Ok(moved) => moved,
             Err(error) => {
-                tracing::debug!(%error, "cannot open a replacement socket");
+                aqueduct_proto::log!(DEBUG, %error, "cannot open a replacement socket");
                 false
             }
         }
@@ -78,9 +78,10 @@ impl<W> UdpIo<W> {
         let interest = self.interest();
         registry.register(&mut new, self.token, interest)?;
         if let Err(error) = registry.deregister(old) {
-            tracing::debug!(%error, "a socket could not be deregistered");
+            aqueduct_proto::log!(DEBUG, %error, "a socket could not be deregistered");
         }
-        tracing::info!(was = %self.local, is = %address, "this host's address has changed");
+        let was = self.local;
+        aqueduct_proto::log!(INFO, %was, is = %address, "this host's address has changed");
         *socket = Some(new);
         drop(socket);
         self.is_new_source(Some(address.ip()));

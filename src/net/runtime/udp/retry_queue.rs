@@ -2,7 +2,7 @@
 //!
 //! No event reports free space in such a queue, so the packets are retried on a timer. Their
 //! connection waits meanwhile, because its next packets would take the same route. The socket's
-//! other connections continue.
+//! other connections continue. Packets for which the reserve has no room wait here too.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use aqueduct_proto::time::Time;
 
-use super::{StopReason, UdpIo, Unsent};
+use super::{PartialSend, StopReason, UdpIo, Unsent};
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
 /// The number of retries without progress after which a batch is treated as lost. The limit is
@@ -121,7 +121,14 @@ impl<W> UdpIo<W> {
     /// Retries one batch. Returns true if it has now been sent, or is treated as lost.
     fn retry_one(&self, now: Time, retry: &mut Retry<W>, refusals: &mut usize) -> bool {
         let Unsent { to, bytes, segment } = &mut retry.unsent;
-        let Err(partial) = self.try_send(now, to, bytes, *segment) else {
+        let sent = match self.try_send(now, (None, to), bytes, *segment) {
+            Err(PartialSend {
+                at,
+                why: StopReason::Full,
+            }) if self.has_reserve() => self.try_reserve(now, to, (bytes, *segment), at),
+            sent => sent,
+        };
+        let Err(partial) = sent else {
             return true;
         };
         *refusals += 1;
@@ -136,7 +143,7 @@ impl<W> UdpIo<W> {
             // Send as many datagrams as possible individually, because the device queue may always
             // be too short for a whole batch.
             let mut datagrams = bytes.chunks((*segment).max(1));
-            let _ = datagrams.try_for_each(|one| self.send_once(to, one, *segment));
+            let _ = datagrams.try_for_each(|one| self.send_once((None, to), one, *segment));
         }
         is_lost
     }

@@ -46,7 +46,7 @@ impl Rig {
             from_ip: None,
             ecn: None,
         };
-        self.udp.send(now, &to, &batch)
+        self.udp.send(now, &to, &batch, || false)
     }
 
     /// Receives `count` datagrams, and returns the fill byte and the length of each.
@@ -212,7 +212,7 @@ fn oversized_datagram_is_reported_only_if_retry_also_fails() {
     };
     for faults in [vec![TooLarge; 2], vec![Offload, TooLarge, TooLarge]] {
         lock(&rig.udp.faults).extend(faults);
-        let sent = rig.udp.send(now, &to, &batch);
+        let sent = rig.udp.send(now, &to, &batch, || false);
         assert_eq!(sent, Sent::TooLarge { before: 0 });
         assert!(!rig.udp.is_stalled() && rig.is_silent());
         assert!(

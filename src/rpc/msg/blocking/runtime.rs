@@ -54,6 +54,10 @@ impl Runtime {
         thread.spawn(
             move || match Builder::new_current_thread().enable_time().build() {
                 Ok(runtime) => {
+                    // A server's threads belong to its creator, but this one serves any caller.
+                    if matches!(purpose, Purpose::Clients) {
+                        aqueduct_net::reset_scheduling();
+                    }
                     let (in_use, unused) = oneshot::channel();
                     let workers = Threads::new(runtime.handle().clone(), purpose.workers_max());
                     let _ = started.send(Ok(Runtime {

@@ -127,7 +127,7 @@ impl RpcServer {
             };
             // Keep accepting after the connection limit is reached or a thread fails to start.
             if let Err(error) = self.serve_stream(stream) {
-                tracing::warn!(%error, "rejected an RPC connection");
+                aqueduct_proto::log!(WARN, %error, "rejected an RPC connection");
             }
         }
     }

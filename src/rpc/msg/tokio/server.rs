@@ -198,7 +198,7 @@ impl RpcServer {
             };
             // Keep accepting after the connection limit is reached.
             if let Err(error) = self.serve_stream(stream) {
-                tracing::warn!(%error, "rejected an RPC connection");
+                aqueduct_proto::log!(WARN, %error, "rejected an RPC connection");
             }
         }
     }

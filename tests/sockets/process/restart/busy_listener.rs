@@ -53,14 +53,15 @@ fn paused_server_drops_no_request() {
 #[test]
 fn further_sockets_survive_restarts_with_other_settings() {
     with_hosts(|hosts| {
-        restart(hosts, [USUAL, "3x212992"], 15);
-        // These enlarge the buffers, so the last process needs only one socket for each shard.
-        restart(hosts, ["blocking", "4"], 3);
+        restart(hosts, [USUAL, "3x212992"]);
+        // These enlarge the buffers, so the last process reads only one socket for each shard.
+        // It keeps the others for sending.
+        restart(hosts, ["blocking", "4"]);
     });
 }
 
 /// Lets the `killed` servers succeed a busy one, and then one with three shards.
-fn restart(hosts: &Hosts, killed: [&str; 2], sockets_left: usize) {
+fn restart(hosts: &Hosts, killed: [&str; 2]) {
     let key = &Key::default();
     let mut first = hosts.listening("1x32768", V4, 1, key);
     let old = connect(40, V4, 1, key);
@@ -78,7 +79,7 @@ fn restart(hosts: &Hosts, killed: [&str; 2], sockets_left: usize) {
     let new = connect(40, V4, 3, key);
     drop(first);
     assert_echo(&new, 100);
-    assert_eq!(drops(hosts).len(), sockets_left);
+    assert_eq!(drops(hosts).len(), 15);
     // A new source port would have hidden a socket that is not read.
     assert!(old.iter().chain(&new).all(|it| it.info().failovers == 0));
 }

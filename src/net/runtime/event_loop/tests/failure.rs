@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use aqueduct_testkit::wait::eventually;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
@@ -42,5 +43,5 @@ fn task_logs_a_failed_iteration() {
     let warnings = Arc::new(Warnings::default());
     tracing::subscriber::with_default(warnings.clone(), || crate::runtime::tokio::poll_now(&shard));
     assert!(shard.context.has_ended());
-    assert_eq!(warnings.0.load(Ordering::Relaxed), 1);
+    eventually("the warning", || warnings.0.load(Ordering::Relaxed) == 1);
 }

@@ -54,7 +54,7 @@ pub(crate) struct Socket {
     /// Dropped first, so that the port's last use is recorded before another socket can bind it.
     _port: PortUse,
     pub(super) io: Arc<std::net::UdpSocket>,
-    /// Set if further sockets receive on this address. Only `io` sends.
+    /// Set if further sockets have this address.
     pooled: Option<Box<Pooled>>,
     /// Set if other processes may take over the socket. Dropped after `io` and `pooled`.
     #[cfg(not(feature = "_portable"))]
@@ -107,13 +107,13 @@ impl Socket {
         }
         if let Err(errno) = probing {
             // Some gVisor releases lack the option.
-            tracing::debug!(%errno, "IP_PMTUDISC_PROBE is not supported");
+            aqueduct_proto::log!(DEBUG, %errno, "IP_PMTUDISC_PROBE is not supported");
         }
         for errno in set_optional_options(&io, v4, is_any && !connected)
             .into_iter()
             .flatten()
         {
-            tracing::debug!(%errno, "a socket option is not supported");
+            aqueduct_proto::log!(DEBUG, %errno, "a socket option is not supported");
         }
         let local = io.local_addr()?;
         Ok(Socket {
@@ -132,11 +132,23 @@ impl Socket {
         })
     }
 
-    /// Also receives from `further`, which must be registered with this socket's token.
+    /// Also uses `further`, which must be registered with this socket's token.
     pub(crate) fn pool_with(&mut self, further: &[Socket]) {
         let sockets = std::iter::once(&*self).chain(further);
         let sockets = sockets.map(|it| it.io.clone()).collect();
         self.pooled = Some(Box::new(Pooled::new(sockets)));
+        if let Err(error) = self.ttl().and_then(|ttl| self.set_ttl(ttl)) {
+            aqueduct_proto::log!(DEBUG, %error, "cannot set the TTL of further sockets");
+        }
+    }
+
+    /// Returns the number of further sockets.
+    pub(crate) fn further(&self) -> usize {
+        self.further_sockets().len()
+    }
+
+    fn further_sockets(&self) -> &[Arc<std::net::UdpSocket>] {
+        self.pooled.as_ref().map_or(&[], |it| &it.sockets[1..])
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -155,7 +167,8 @@ impl Socket {
 
     /// Sets the TTL or hop limit of outgoing packets.
     pub(crate) fn set_ttl(&self, ttl: u32) -> io::Result<()> {
-        super::set_ttl(&SockRef::from(&self.io), self.v4, ttl)
+        let mut sockets = std::iter::once(&self.io).chain(self.further_sockets());
+        sockets.try_for_each(|io| super::set_ttl(&SockRef::from(io), self.v4, ttl))
     }
 
     /// Returns the TTL or hop limit of outgoing packets.
@@ -256,7 +269,7 @@ impl Source for Socket {
             true => without(what, Interest::READABLE),
             false => what,
         };
-        for further in self.pooled.iter().flat_map(|it| &it.sockets[1..]) {
+        for further in self.further_sockets() {
             let what = without(what, Interest::WRITABLE);
             SourceFd(&further.as_raw_fd()).reregister(registry, token, what)?;
         }

@@ -165,9 +165,10 @@ fn request_buffer(mut bytes: usize, request: impl Fn(usize) -> io::Result<()>) {
 static READ_BACK: AtomicUsize = AtomicUsize::new(0);
 
 /// Logs a warning that names the sysctl to raise, if less than half of the request was granted.
-fn warn_if_small(asked: usize, granted: usize, sysctl: &str) {
+fn warn_if_small(asked: usize, granted: usize, sysctl: &'static str) {
     if granted < asked / 2 {
-        tracing::warn!(
+        aqueduct_proto::log!(
+            WARN,
             asked,
             granted,
             "the kernel grants small UDP buffers and may drop datagrams; raise sysctl {sysctl}"

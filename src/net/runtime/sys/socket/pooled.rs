@@ -1,7 +1,7 @@
 //! Reads several sockets of one address as if they were one socket with all their buffers.
 //!
 //! The further sockets open only once the connections outnumber the datagrams that one buffer
-//! holds, because each receive then needs a `poll`.
+//! holds, or once the first send buffer is full, because each receive then needs a `poll`.
 
 use std::io;
 use std::net::UdpSocket;
@@ -25,6 +25,13 @@ const BYTES_MAX: usize = 8 << 20;
 pub(super) fn sockets_per_shard(shards: usize, buffer: usize, share: usize) -> usize {
     let wanted = BYTES_MAX.min(share).checked_div(buffer).unwrap_or(0);
     wanted.min(SOCKETS_MAX / shards).max(1)
+}
+
+/// Returns how many sockets with this send buffer each shard has, so that the further ones give it a
+/// reserve for sending. Those beyond [`sockets_per_shard`] get no packets.
+pub(super) fn senders_per_shard(shards: usize, buffer: usize) -> usize {
+    let further = BYTES_MAX.checked_div(buffer).unwrap_or(0).max(1);
+    (1 + further).min(SOCKETS_MAX / shards).max(1)
 }
 
 /// The sockets of one shard. Only the event loop reads them.
@@ -110,5 +117,14 @@ mod tests {
         assert_eq!(by_buffer, [1, 4, 1, 1]);
         let by_share = [0, 3 << 19].map(|it| sockets_per_shard(1, 425_984, it));
         assert_eq!(by_share, [1, 3]);
+        let senders = [
+            (1, 425_984),
+            (1, 1 << 20),
+            (1, 64 << 20),
+            (8, 1 << 20),
+            (9, 1 << 20),
+        ];
+        let senders = senders.map(|(shards, buffer)| senders_per_shard(shards, buffer));
+        assert_eq!(senders, [16, 9, 2, 2, 1]);
     }
 }

@@ -85,8 +85,9 @@ impl Socket {
     }
 
     fn new(io: std::net::UdpSocket, bind: SocketAddr, peer: Option<SocketAddr>) -> Self {
-        let state = UdpSocketState::new((&io).into())
-            .inspect_err(|error| tracing::debug!(%error, "using UDP without ECN or offload"));
+        let state = UdpSocketState::new((&io).into()).map_err(
+            |error| aqueduct_proto::log!(DEBUG, %error, "using UDP without ECN or offload"),
+        );
         // `quinn-udp` asks for timestamps, which leave a GRO batch no room for its ECN mark.
         #[cfg(any(target_os = "linux", target_os = "android"))]
         let _ = nix::sys::socket::setsockopt(

@@ -29,7 +29,7 @@ pub(crate) use self::channel::{Channel, MESSAGE_MAX, Offer};
 use self::channel::{Lock, OFFERS_MAX};
 pub(crate) use self::message::Message;
 use self::predecessor::Predecessor;
-use super::pooled::sockets_per_shard;
+use super::pooled::{senders_per_shard, sockets_per_shard};
 use super::steering::{reserve_port, steer};
 use super::{IcmpReport, Receiver, RecvBatch, Socket, SocketOptions, udp_memory};
 use crate::runtime::sys::process::free_descriptors;
@@ -60,6 +60,8 @@ struct PortState {
     /// all shards have closed theirs.
     sockets: Vec<Arc<UdpSocket>>,
     shards: usize,
+    /// How many of the sockets get packets.
+    readers: usize,
     open: usize,
     lock: Option<Lock>,
     offer: Option<Arc<Offer>>,
@@ -152,7 +154,7 @@ impl SharedPort {
             && !has_others
             && let Err(error) = reserve_port(&state.sockets)
         {
-            tracing::debug!(%error, "cannot clear SO_REUSEPORT");
+            aqueduct_proto::log!(DEBUG, %error, "cannot clear SO_REUSEPORT");
         }
     }
 
@@ -174,13 +176,19 @@ impl SharedPort {
         let mut state = lock(&self.state);
         state.sockets.push(socket.io.clone());
         state.shards += 1;
+        state.readers += 1;
         state.open += 1;
         socket.share = Some(Share(self.clone()));
     }
 
-    /// Gives each shard further sockets if its buffer is small, and returns them by shard. The first
-    /// ones are `inherited`. Packets are steered to them only after `register` has succeeded for each,
-    /// so an error changes nothing. Call [`SharedPort::reserve`] next.
+    /// Whether further sockets would get packets, because a shard's receive buffer is this small.
+    pub(crate) fn is_small(shards: usize, buffer: usize) -> bool {
+        sockets_per_shard(shards, buffer, udp_memory::share()) > 1
+    }
+
+    /// Gives each shard further sockets, and returns them by shard. The first ones are `inherited`.
+    /// Packets are steered to them only after `register` has succeeded for each, so an error changes
+    /// nothing. Call [`SharedPort::reserve`] next.
     pub(crate) fn add_further(
         &self,
         options: &SocketOptions,
@@ -195,7 +203,8 @@ impl SharedPort {
         let first = state.sockets[0].clone();
         let settings = SockRef::from(&*first);
         let buffer = settings.recv_buffer_size()?;
-        let count = shards * sockets_per_shard(shards, buffer, udp_memory::share());
+        let readers = shards * sockets_per_shard(shards, buffer, udp_memory::share());
+        let count = readers.max(shards * senders_per_shard(shards, settings.send_buffer_size()?));
         if count == shards {
             return Ok(Vec::new());
         }
@@ -222,7 +231,8 @@ impl SharedPort {
             register(position % shards, &mut socket).map(|()| socket)
         };
         let further = io::Result::<Vec<_>>::from_iter((shards..count).map(open))
-            .and_then(|further| steer(&first, shards, count).map(|()| further))?;
+            .and_then(|further| steer(&first, shards, readers).map(|()| further))?;
+        state.readers = readers;
         let mut by_shard = Vec::from_iter((0..shards).map(|_| Vec::new()));
         for (index, socket) in further.into_iter().enumerate() {
             state.sockets.push(socket.io.clone());
@@ -280,7 +290,7 @@ impl SharedPort {
         state.successors.retain(|it| !Arc::ptr_eq(it, channel));
         if let ([], Some(first)) = (&state.successors[..], state.sockets.first()) {
             // This fails for a socket that is in no group, and so needs no steering.
-            let _ = steer(first, state.shards, state.sockets.len());
+            let _ = steer(first, state.shards, state.readers);
             self.has_successors.store(false, Ordering::Relaxed);
             self.reserve_with(&state);
         }
@@ -302,7 +312,7 @@ impl SharedPort {
         }
         for successor in &lock(&self.state).successors {
             if let Err(error) = successor.try_send(message) {
-                tracing::debug!(%error, "the port's new owner does not respond");
+                aqueduct_proto::log!(DEBUG, %error, "the port's new owner does not respond");
             }
         }
     }

@@ -4,7 +4,7 @@
 //! into the kernel, which gives no measurable gain.
 
 use std::io::IoSlice;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 
 use aqueduct_proto::wire::Transmit;
@@ -30,6 +30,35 @@ impl Socket {
         bytes: &[u8],
         segment: usize,
     ) -> Result<(), SendFailure> {
+        self.send_with(bytes, segment, |segment| {
+            self.send_marked(to, bytes, segment)
+        })
+    }
+
+    /// Like [`Socket::send`], on the further socket with this index.
+    #[cold]
+    pub(crate) fn send_on_further(
+        &self,
+        index: usize,
+        to: &Transmit,
+        bytes: &[u8],
+        segment: usize,
+    ) -> Result<(), SendFailure> {
+        let io = self.further_sockets().get(index).ok_or(SendFailure::Full)?;
+        let tos = Some(self.dscp | ecn_bits(to.ecn));
+        self.send_with(bytes, segment, |segment| {
+            self.send_with_control(io, to, bytes, segment, tos)
+        })
+    }
+
+    /// Calls `send` with the segment size if `bytes` need GSO, and classifies its error.
+    #[inline(always)]
+    fn send_with(
+        &self,
+        bytes: &[u8],
+        segment: usize,
+        send: impl FnOnce(Option<&u16>) -> Result<(), Errno>,
+    ) -> Result<(), SendFailure> {
         let batch = segment < bytes.len();
         if batch && !self.has_gso {
             return Err(SendFailure::Offload);
@@ -37,8 +66,7 @@ impl Socket {
         let Ok(segment) = u16::try_from(segment) else {
             return Err(SendFailure::Lost);
         };
-        self.send_marked(to, bytes, batch.then_some(&segment))
-            .map_err(|errno| SendFailure::of(&errno.into(), batch))
+        send(batch.then_some(&segment)).map_err(|errno| SendFailure::of(&errno.into(), batch))
     }
 
     /// Sends with the control messages that are needed for GSO, ECN and the source address.
@@ -50,13 +78,14 @@ impl Socket {
         let tos = (own.as_deref() != Some(&ecn)).then_some(tos);
         match (segment, tos, to.from_ip) {
             (None, None, None) => self.send_plain(&to.to, bytes),
-            _ => self.send_with_control(to, bytes, segment, tos),
+            _ => self.send_with_control(&self.io, to, bytes, segment, tos),
         }
     }
 
     #[inline(never)]
     fn send_with_control(
         &self,
+        io: &UdpSocket,
         to: &Transmit,
         bytes: &[u8],
         segment: Option<&u16>,
@@ -73,7 +102,7 @@ impl Socket {
         }
         let source = to.from_ip.map(PacketInfo::new);
         cmsgs[2] = source.as_ref().map(PacketInfo::cmsg);
-        self.send_message(&to.to, &[IoSlice::new(bytes)], cmsgs)
+        self.send_message(io, &to.to, &[IoSlice::new(bytes)], cmsgs)
     }
 
     /// Sets the socket's default TOS byte. Returns true on success.
@@ -84,7 +113,7 @@ impl Socket {
             false => set_ipv6_tclass(&self.io, tos.into()),
         });
         if let Err(errno) = set {
-            tracing::debug!(%errno, "ECN marks are not supported");
+            aqueduct_proto::log!(DEBUG, %errno, "ECN marks are not supported");
         }
         set.is_ok()
     }
@@ -103,6 +132,7 @@ impl Socket {
 
     fn send_message(
         &self,
+        io: &UdpSocket,
         to: &SocketAddr,
         slices: &[IoSlice<'_>],
         cmsgs: [Option<ControlMessage<'_>>; 3],
@@ -113,7 +143,7 @@ impl Socket {
             used[count] = cmsg;
             count += 1;
         }
-        let (fd, cmsgs, flags) = (self.io.as_raw_fd(), &used[..count], MsgFlags::MSG_DONTWAIT);
+        let (fd, cmsgs, flags) = (io.as_raw_fd(), &used[..count], MsgFlags::MSG_DONTWAIT);
         loop {
             let sent = match cmsgs {
                 [] => sendmsg(fd, slices, cmsgs, flags, address.as_ref()).map(drop),

@@ -91,7 +91,7 @@ impl Predecessor {
         let (mut ids, mut buffer) = (lock(&self.ids), [0; CONTROL_MAX]);
         while let Ok(message) = self.channel.try_receive(&mut buffer) {
             if let Err(error) = apply(&mut ids, &message) {
-                tracing::warn!(%error, "cannot relay for a connection of an earlier listener");
+                aqueduct_proto::log!(WARN, %error, "cannot relay for a connection of an earlier listener");
             }
         }
     }
@@ -99,7 +99,7 @@ impl Predecessor {
     /// Relays a message. If the predecessor has fallen behind, it is lost like any packet.
     pub(super) fn send(&self, message: &Message<'_>) {
         if let Err(error) = self.channel.try_send(message) {
-            tracing::trace!(%error, "dropped a packet for an earlier listener");
+            aqueduct_proto::log!(TRACE, %error, "dropped a packet for an earlier listener");
         }
     }
 

@@ -1,0 +1,49 @@
+//! Gives a new thread the scheduling of its process, which is that of the main thread.
+//!
+//! On Linux, a thread inherits these settings from the thread that starts it. That is whichever
+//! caller first needed it, although it then serves all others. A setting is changed only if it
+//! differs, because a seccomp filter may forbid the change.
+
+use rustix::process::{getpid, getpriority_process, setpriority_process};
+use rustix::thread::{CpuSet, gettid, sched_getaffinity, sched_setaffinity};
+use thread_priority::{
+    NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy,
+    set_thread_priority_and_policy, thread_native_id,
+};
+
+/// Resets the calling thread's CPUs, policy and nice value, as far as it has the privilege.
+pub(super) fn reset() {
+    let Ok(nice) = getpriority_process(Some(getpid())) else {
+        return;
+    };
+    let _ = add_cpus();
+    if has_normal_policy("self") == Some(true) && has_normal_policy("thread-self") == Some(false) {
+        // The call also sets a nice value. The lowest one either fails or can be raised again.
+        let normal = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Other);
+        let _ = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Max, normal);
+    }
+    if getpriority_process(Some(gettid())) != Ok(nice) {
+        let _ = setpriority_process(Some(gettid()), nice);
+    }
+}
+
+/// Adds the main thread's CPUs. The inherited ones stay, because the main thread may be pinned to a
+/// core that it keeps busy.
+fn add_cpus() -> rustix::io::Result<()> {
+    let (own, main) = (sched_getaffinity(None)?, sched_getaffinity(Some(getpid()))?);
+    let mut both = own;
+    for cpu in (0..CpuSet::MAX_CPU).filter(|it| main.is_set(*it)) {
+        both.set(cpu);
+    }
+    match both == own {
+        true => Ok(()),
+        false => sched_setaffinity(None, &both),
+    }
+}
+
+/// Returns whether the task in this directory of `/proc` has the policy `SCHED_OTHER`.
+fn has_normal_policy(task: &str) -> Option<bool> {
+    let stat = std::fs::read_to_string(format!("/proc/{task}/stat")).ok()?;
+    // The policy is field 41, and the name is field 2 (proc_pid_stat(5)).
+    Some(stat.rsplit_once(") ")?.1.split(' ').nth(41 - 3)? == "0")
+}

@@ -1,0 +1,81 @@
+//! The application's `tracing` subscriber and trace outputs cannot stop the event loop.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::thread;
+
+use aqueduct::trace::Traces;
+use aqueduct::{Config, Listener, Stream};
+use aqueduct_testkit::wait::{eventually, with_watchdog};
+use tracing::Level;
+
+use crate::isolated;
+
+static LINES: AtomicUsize = AtomicUsize::new(0);
+
+/// Panics at its second line, blocks at its fourth, and writes the others to a stream.
+struct Output(Stream);
+
+impl Write for &Output {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        match LINES.fetch_add(1, SeqCst) {
+            1 => panic!("a subscriber's fault"),
+            3 => loop {
+                thread::park();
+            },
+            _ => (&self.0).write_all(line).map(|()| line.len()),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn subscriber_may_use_a_stream_or_panic_or_block() {
+    isolated(|| with_watchdog(serve_beside_subscriber));
+}
+
+fn serve_beside_subscriber() {
+    // From the second connection on, the event loop warns about each one's trace.
+    let opened = AtomicUsize::new(0);
+    let traces = Traces::new(move |_| match opened.fetch_add(1, SeqCst) {
+        0 => Ok(None),
+        1 => panic!("a trace's fault"),
+        _ => Err(io::Error::other("no space")),
+    });
+    let config = Config::new().with_traces(traces);
+    let listener = Listener::bind_with("127.0.0.1:0", &config).expect("a free port");
+    let open = || {
+        let client = Stream::connect(listener.local_addr().expect("bound")).expect("a listener");
+        let (mut server, mut received) = (listener.accept().expect("a connection").0, [0; 4]);
+        (&client).write_all(b"ping").expect("buffer space");
+        server.read_exact(&mut received).expect("data");
+        assert_eq!(&received, b"ping");
+        (client, server)
+    };
+    let (collector, log) = open();
+    // A host with small buffers has been warned by now.
+    eventually("earlier events are emitted", || !has_log_thread());
+    let subscriber = tracing_subscriber::fmt().with_max_level(Level::WARN);
+    let subscriber = subscriber.with_writer(std::sync::Arc::new(Output(log)));
+    tracing::subscriber::set_global_default(subscriber.finish()).expect("the first");
+    let _streams = [(); 10].map(|()| open());
+    let mut lines = BufReader::new(collector).lines();
+    for cause in ["panicked", "no space"] {
+        let line = lines.next().expect("a line").expect("text");
+        assert!(line.contains("cannot open the trace output"), "{line}");
+        assert!(line.contains(cause), "{line}");
+    }
+    eventually("the subscriber blocks", || LINES.load(SeqCst) == 4);
+    open();
+}
+
+fn has_log_thread() -> bool {
+    let mut tasks = std::fs::read_dir("/proc/self/task")
+        .into_iter()
+        .flatten()
+        .flatten();
+    tasks.any(|it| std::fs::read(it.path().join("comm")).is_ok_and(|it| it == b"aqueduct-log\n"))
+}
