@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use aqueduct::Stream;
 use aqueduct::crypto::PeerKey;
-use aqueduct::{Stream, TcpState};
 
 /// The reset code for a client whose key is no longer allowed.
 pub const KEY_REMOVED: u16 = 259;
@@ -99,17 +99,12 @@ impl Clients {
         }
     }
 
-    /// Resets the connections of a client's process with `code`, and returns their number. Spares those
-    /// whose FIN has arrived, because a reset could cut off data that the client has delivered.
+    /// Resets the connections of a client's process with `code`, and returns their number. What they
+    /// have received can still be read.
     pub fn end_run(&self, run: u128, code: u16) -> usize {
         let mut open = self.open();
-        let is_receiving = |stream: &Stream| {
-            use TcpState::{Established, FinWait1, FinWait2};
-            matches!(stream.info().state, Established | FinWait1 | FinWait2)
-        };
         let of_run = open.by_id.iter().filter(|(_, it)| it.run == Some(run));
-        let ended = of_run.filter(|(_, it)| is_receiving(&it.stream));
-        let ended = Vec::from_iter(ended.map(|(id, _)| *id));
+        let ended = Vec::from_iter(of_run.map(|(id, _)| *id));
         for client in ended.iter().filter_map(|id| open.remove(*id)) {
             client.stream.abort(code);
         }

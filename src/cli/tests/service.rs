@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpListener};
+use std::net::{Shutdown, TcpListener, UdpSocket};
+use std::thread;
 use std::time::Duration;
 
 use aqueduct::{Config, Listener};
@@ -12,7 +13,7 @@ use aqueduct_testkit::wait::eventually;
 use crate::metrics::get;
 use crate::namespace::enter;
 use crate::outage::{assert_quiet, connect, pause, serve, slow_relay, start_endless};
-use crate::process::{CLIENT, Process, SERVER, Sandbox, content};
+use crate::process::{CLIENT, Process, SERVER, Sandbox, TIMEOUT, content};
 use crate::tunnel::{open_through, pass, until_reset};
 
 const RUNS: &str = "state/aqueduct-tunnel";
@@ -53,29 +54,89 @@ fn new_client_ends_only_the_connections_of_dead_ones() {
 }
 
 #[test]
-fn new_client_spares_a_complete_upload_that_the_target_has_yet_to_read() {
+fn dead_client_delivers_what_has_arrived_and_then_ends() {
     let sandbox = Sandbox::new();
     let (server, udp, target) = serve(&sandbox, "");
     let (killed, entrance) = connect(&sandbox, udp, "");
-    let [[mut near, mut far], mut open] = [(); 2].map(|()| open_through(entrance, &target));
-    near.write_all(&content(200_000)).unwrap();
-    near.shutdown(Shutdown::Write).unwrap();
-    // This upload fills all buffers, and gives the other one a second to arrive.
-    let second = Duration::from_secs(1);
-    open[0].set_write_timeout(Some(second)).unwrap();
-    io::copy(&mut io::repeat(0), &mut open[0]).unwrap_err();
+    // The small uploads fit the buffers of the server's kernel, and the large ones do not.
+    let cases = [0, 50_000, 200_000].map(|len| [(len, false), (len, true)]);
+    let upload = |&(len, is_complete)| {
+        let [mut near, far] = open_through(entrance, &target);
+        near.write_all(&content(len)).unwrap();
+        if is_complete {
+            near.shutdown(Shutdown::Write).unwrap();
+        }
+        (near, far)
+    };
+    let ends = Vec::from_iter(cases.as_flattened().iter().map(upload));
+    // This upload fills all buffers, and gives the others a second to arrive.
+    let (mut endless, second) = (open_through(entrance, &target), Duration::from_secs(1));
+    endless[0].set_write_timeout(Some(second)).unwrap();
+    io::copy(&mut io::repeat(0), &mut endless[0]).unwrap_err();
     drop(killed);
 
     let _new = connect(&sandbox, udp, "");
-    server.wait_for("reset the connections of its predecessor (1)");
+    server.wait_for("reset the connections of its predecessor (7)");
     pause(3 * second);
-    until_reset(&open[1]);
-    let mut received = Vec::new();
-    far.read_to_end(&mut received).unwrap();
-    assert!(received == content(200_000));
+    until_reset(&endless[1]);
+    for (&(len, is_complete), (_, mut far)) in cases.as_flattened().iter().zip(ends) {
+        if len == 200_000 {
+            // A target may have to write before it reads on.
+            far.set_write_timeout(Some(TIMEOUT)).unwrap();
+            far.write_all(&vec![0; 10 << 20]).unwrap();
+        }
+        let mut received = Vec::new();
+        match is_complete {
+            true => _ = far.read_to_end(&mut received).unwrap(),
+            false => received = until_reset(&far),
+        }
+        assert!(received == content(len), "{len}, {is_complete}");
+        eventually("the connection ends", || far.write(b"line").is_err());
+    }
     server.signal("TERM");
-    drop(far);
     server.finish().expect_without(0, "another client");
+}
+
+/// The client cannot answer a retransmission, because it has exited.
+#[test]
+fn finished_client_repeats_its_last_ack() {
+    let (sandbox, listener) = (Sandbox::new(), Listener::bind("127.0.0.1:0").unwrap());
+    let (server, relay) = (
+        listener.local_addr().unwrap(),
+        UdpSocket::bind("127.0.0.1:0").unwrap(),
+    );
+    let udp = relay.local_addr().unwrap();
+    relay.set_read_timeout(Some(TIMEOUT)).unwrap();
+    thread::spawn(move || {
+        let (mut buffer, mut client, mut since_fin) = ([0; 65_536], server, None);
+        while let Ok((len, from)) = relay.recv_from(&mut buffer) {
+            let packet = &buffer[..len];
+            if from != server {
+                client = from;
+                since_fin = since_fin.map(|count| count + 1);
+                if since_fin.is_none_or(|count| count > 2) {
+                    relay.send_to(packet, server).unwrap();
+                }
+            } else if since_fin.is_none() {
+                // A longer RTT gives a busy host time for the client's exit.
+                pause(Duration::from_millis(100));
+                since_fin = aqueduct::wire::decode(packet)
+                    .unwrap()
+                    .flags
+                    .fin
+                    .then_some(0);
+                relay.send_to(packet, client).unwrap();
+            }
+        }
+    });
+    let client = sandbox.start(&format!("tunnel connect {udp} --stdio --insecure"));
+    let (mut stream, _) = listener.accept().unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| client.finish().expect(0, ""));
+        stream.read_to_end(&mut Vec::new()).unwrap();
+        stream.write_all(b"response").unwrap();
+        stream.close(TIMEOUT).unwrap();
+    });
 }
 
 #[test]

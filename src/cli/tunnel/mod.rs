@@ -4,6 +4,7 @@
 //! the server's `ports` announce each TCP connection to the client's `reverse` on a control
 //! connection. A server explains a refusal by its reset code.
 
+mod backlog;
 mod client;
 mod connects;
 mod dialer;

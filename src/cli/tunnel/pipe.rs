@@ -1,5 +1,6 @@
 //! Copies data in both directions, and propagates half-close, resets and backpressure.
 
+use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::net::Shutdown;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -12,6 +13,7 @@ use tokio::io::{Interest, Ready};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use super::backlog;
 use super::loopback::Throttle;
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
 use crate::transport::reason;
@@ -35,6 +37,9 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// After one stream is reset, the data already received from it is still forwarded to the other
 /// stream. If forwarding makes no progress for this long, the rest of the data is dropped.
 const STALL: Duration = Duration::from_secs(2);
+/// The same if the other end of the tunnel has died. Its program did not ask for a reset, and may
+/// count on the data that was acknowledged.
+const STALL_AFTER_DEATH: Duration = Duration::from_secs(60);
 
 /// Copies data between the two streams until both directions have ended. Both streams are reset if
 /// an error occurs, or if this process exits before the copying is finished.
@@ -65,11 +70,26 @@ async fn carry(local: TcpStream, remote: Stream) -> io::Result<()> {
     SockRef::from(&local).set_keepalive(true)?;
     remote.set_zero_linger()?;
     let (state, throttle) = (State::default(), Throttle::new(&local, &remote)?);
+    let [local_has_fin, remote_has_fin] = &<[AtomicBool; 2]>::default();
+    let copy = async {
+        let result = tokio::select! {
+            result = state.direction(&local, (&remote, remote_has_fin), throttle) => result,
+            result = state.direction(&remote, (&local, local_has_fin), None) => result,
+        };
+        if result.is_err() && has_died(&remote) {
+            backlog::drained(&local, STALL_AFTER_DEATH).await;
+        }
+        result
+    };
     let result = tokio::select! {
-        result = state.direction(&local, &remote, throttle) => result,
-        result = state.direction(&remote, &local, None) => result,
+        result = copy => result,
+        never = discard_after_death(&local, &remote) => match never {},
     };
     if let Err(error) = result {
+        // A complete stream ends as if its sender had closed it. Any other must end with a reset.
+        if has_died(&remote) && local_has_fin.load(Relaxed) {
+            SockRef::from(&local).set_linger(None)?;
+        }
         let mut acked = None;
         while acked.replace(remote.info().bytes_acked) != acked {
             if timeout(STALL, remote.wait_delivered(Delivered::Acked))
@@ -87,6 +107,26 @@ async fn carry(local: TcpStream, remote: Stream) -> io::Result<()> {
     // data is delivered.
     remote.wait_delivered(Delivered::Acked).await?;
     remote.set_linger(None)
+}
+
+/// Returns whether the connection has failed because its other end is gone, and not by a reset.
+fn has_died(remote: &Stream) -> bool {
+    remote.failure().is_some() && matches!(remote.info().reset_code, None | Some(RUN_ENDED))
+}
+
+/// Reads what the program writes for a dead peer, because it may not read while its write blocks.
+async fn discard_after_death(local: &TcpStream, remote: &Stream) -> Infallible {
+    if remote.failed().await.is_ok() && has_died(remote) {
+        while local.readable().await.is_ok() {
+            tokio::task::coop::consume_budget().await;
+            match local.try_read_buf(&mut Vec::with_capacity(BUFFER_BYTES)) {
+                Ok(1..) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                _ => break,
+            }
+        }
+    }
+    std::future::pending().await
 }
 
 /// Replaces `error` with the server's reason if the server has refused the connection.
@@ -127,16 +167,17 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
 #[derive(Default)]
 struct State {
     one_has_ended: AtomicBool,
+    /// A write may have taken the error that a read would otherwise report.
     write_has_failed: AtomicBool,
 }
 
 impl State {
     /// Copies data from `from` to `to`. Returns once both directions of the connection have ended,
-    /// or `from` has failed.
-    async fn direction(
+    /// or `from` has failed. Sets `has_fin` once it has passed on the end of the stream.
+    async fn direction<To: Socket>(
         &self,
         from: &impl Socket,
-        to: &impl Socket,
+        (to, has_fin): (&To, &AtomicBool),
         mut throttle: Option<Throttle<'_>>,
     ) -> io::Result<()> {
         let written = loop {
@@ -150,7 +191,7 @@ impl State {
                 Ok(0) if self.write_has_failed.load(Relaxed) => {
                     return Err(ErrorKind::ConnectionReset.into());
                 }
-                Ok(0) => break to.shutdown_write(),
+                Ok(0) => break to.shutdown_write().map(|()| has_fin.store(true, Relaxed)),
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
                 Err(error) => return Err(error),
@@ -162,7 +203,9 @@ impl State {
                 throttle.on_forwarded(data.len()).await?;
             }
         };
-        self.write_has_failed.store(written.is_err(), Relaxed);
+        if written.as_ref().is_err_and(To::may_be_only_report) {
+            self.write_has_failed.store(true, Relaxed);
+        }
         if self.one_has_ended.swap(true, Relaxed) {
             return written;
         }
@@ -174,7 +217,7 @@ impl State {
 /// Writes all of `data`, which was read from `from`, to `to`.
 ///
 /// Returns `Ok(Err(_))` if a write to `to` fails. Returns `Err(_)` if the whole connection must be
-/// aborted. That happens if `from` has been reset and `to` then accepts no data for [`STALL`], or
+/// aborted. That happens if `from` has failed and `to` has stalled, or
 /// if waiting for `to` to become writable fails.
 async fn write_all(
     from: &impl Socket,
@@ -187,7 +230,7 @@ async fn write_all(
             Ok(len) => data = &data[len..],
             Err(error) if error.kind() == ErrorKind::WouldBlock => tokio::select! {
                 ready = to.ready(Interest::WRITABLE) => ready.map(drop)?,
-                () = async { _ = from.failed().await; sleep(STALL).await } => {
+                () = async { _ = from.failed().await; to.stalled(from.stall_limit()).await } => {
                     return Err(ErrorKind::ConnectionReset.into());
                 }
             },
@@ -203,6 +246,21 @@ trait Socket: Sync {
     fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize>;
     fn try_write(&self, data: &[u8]) -> io::Result<usize>;
     fn shutdown_write(&self) -> io::Result<()>;
+
+    /// Whether this error of a write may be the socket's only report of its failure.
+    fn may_be_only_report(_: &io::Error) -> bool {
+        true
+    }
+
+    /// Returns how long the data of this failed socket waits for a reader.
+    fn stall_limit(&self) -> Duration {
+        STALL
+    }
+
+    /// Returns once the socket's peer has taken no data for `limit`.
+    fn stalled(&self, limit: Duration) -> impl Future<Output = ()> + Send {
+        sleep(limit)
+    }
 
     /// Waits for an error, such as a reset, without reading.
     fn failed(&self) -> impl Future<Output = io::Result<()>> + Send {
@@ -227,6 +285,13 @@ impl Socket for TcpStream {
         SockRef::from(self).shutdown(Shutdown::Write)
     }
 
+    async fn stalled(&self, limit: Duration) {
+        let mut before = None;
+        while before.replace(backlog::queued(self)) != before {
+            sleep(limit).await;
+        }
+    }
+
     /// On Windows, mio reports a reset only as a closed write side. tokio cannot wait for that
     /// while the socket is writable.
     #[cfg(windows)]
@@ -248,12 +313,29 @@ impl Socket for Stream {
     }
 
     fn try_write(&self, data: &[u8]) -> io::Result<usize> {
-        self.try_write(data)
+        unless_failed(self).and_then(|()| self.try_write(data))
     }
 
     fn shutdown_write(&self) -> io::Result<()> {
-        self.blocking().shutdown(Shutdown::Write)
+        unless_failed(self).and_then(|()| self.blocking().shutdown(Shutdown::Write))
     }
+
+    fn may_be_only_report(error: &io::Error) -> bool {
+        error.get_ref().is_some()
+    }
+
+    fn stall_limit(&self) -> Duration {
+        if has_died(self) {
+            STALL_AFTER_DEATH
+        } else {
+            STALL
+        }
+    }
+}
+
+/// Leaves the report of a failure to the reads, which can then tell whether the stream is complete.
+fn unless_failed(remote: &Stream) -> io::Result<()> {
+    (remote.failure()).map_or(Ok(()), |_| Err(ErrorKind::BrokenPipe.into()))
 }
 
 #[cfg(test)]
