@@ -1,7 +1,7 @@
 //! Keeps the application's `tracing` subscriber out of the code that serves connections.
 //!
 //! A subscriber may block, panic or write to a stream, and most events arise under a connection's
-//! lock. So [`log!`](crate::log) passes each event to a *sink*, which emits it on another thread.
+//! lock. So `log!` passes each event to a *sink*, which emits it on another thread.
 //! Until a driver has set a sink, events are emitted at once.
 
 use std::sync::OnceLock;
