@@ -255,7 +255,7 @@ impl EcnValidation {
 
     #[cold]
     fn fail(&mut self, why: &'static str) {
-        tracing::debug!(why, "this path does not carry ECN marks");
+        crate::log!(DEBUG, why, "this path does not carry ECN marks");
         self.state = EcnState::Failed;
     }
 
