@@ -24,10 +24,12 @@ pub enum Kind {
     Steps,
     /// An RTT that jumps every few seconds
     Reroute,
-    /// Up to 25% random loss in both directions, with bursts and jitter
+    /// Up to 25% random loss of data, with bursts and jitter; the loss of ACKs is drawn separately
     Loss,
     /// The same, but no ACKs are lost
     OneWayLoss,
+    /// 1 to 10% loss of data alone, on a link that may be near, uneven, shallow or policed
+    Wireless,
     /// A token bucket without a queue
     Policer,
     /// One CUBIC flow, which starts earlier or later
@@ -54,13 +56,19 @@ pub enum Kind {
     LinuxBbr,
     /// One to eight streams beside one to eight CUBIC flows, in a CoDel queue
     Codel,
+    /// The same with jitter
+    CodelJitter,
+    /// One stream that joins two to eight CUBIC flows in a queue of 4 to 22 ms
+    Crowded,
     /// Two to eight streams through a token bucket
     SharedPolicer,
+    /// One to eight streams beside one to eight CUBIC flows, through a token bucket
+    CubicPolicer,
     /// A slow link with an RTT below 2 ms and a deep queue
     Near,
     /// One to six transfers of 100 kB to 100 MB, at up to 1 Gbit/s and an RTT of 60 to 800 ms
     Far,
-    /// The same with up to 5% random loss in both directions
+    /// The same with up to 5% random loss of data; the loss of ACKs is drawn separately
     FarLoss,
     /// The same with jitter, or with ACKs that arrive in clumps
     FarJitter,
@@ -80,17 +88,18 @@ impl Kind {
         let mut draft = Draft::new(self, seed);
         match self {
             Kind::Steady | Kind::Near => {}
-            Kind::Jitter if draft.rng.chance(0.5) => draft.add_jitter(),
-            Kind::Jitter => draft.add_bursts(),
-            Kind::Shallow => draft.add_jitter(),
+            Kind::Jitter if draft.rng.chance(0.5) => draft.add_jitter(draft.scenario.rtt),
+            Kind::Jitter => draft.add_bursts([0.002, 0.2]),
+            Kind::Shallow => draft.add_jitter(draft.scenario.rtt),
             Kind::Radio => draft.add_radio(),
             Kind::Steps => {
                 let slots = capacity::steps(&mut draft.rng, draft.rate);
                 draft.set_slots(slots);
             }
             Kind::Reroute => draft.add_reroutes(),
-            Kind::Loss => draft.add_loss(2),
-            Kind::OneWayLoss => draft.add_loss(1),
+            Kind::Loss => draft.add_loss(true),
+            Kind::OneWayLoss => draft.add_loss(false),
+            Kind::Wireless => draft.set_wireless(),
             Kind::Policer => draft.add_policer(),
             Kind::Cubic => draft.add_flows(1, Some(Congestion::Cubic)),
             Kind::Bbr => draft.add_flows(1, Some(Congestion::Bbr)),
@@ -101,7 +110,7 @@ impl Kind {
             Kind::Short => draft.set_transfers(1, [2e4, 1e6]),
             Kind::Many => draft.set_many_transfers(),
             Kind::ManyLoss => {
-                draft.add_loss(2);
+                draft.add_loss(true);
                 draft.set_many_transfers();
             }
             Kind::ManyCubic => {
@@ -126,9 +135,15 @@ impl Kind {
             }
             Kind::Neighbors => draft.add_neighbors(),
             Kind::LinuxBbr => draft.add_flows(1, Some(linux_bbr())),
-            Kind::Codel => {
+            Kind::Codel => draft.add_codel(),
+            Kind::CodelJitter => {
+                draft.add_codel();
+                draft.add_jitter(Duration::from_millis(10));
+            }
+            Kind::Crowded => draft.set_crowded(),
+            Kind::CubicPolicer => {
+                draft.add_policer();
                 draft.add_neighbors();
-                draft.scenario.bottleneck = draft.scenario.bottleneck.codel();
             }
             Kind::SharedPolicer => {
                 draft.add_policer();
@@ -164,10 +179,11 @@ impl Draft {
         let ranges = match kind {
             Radio | Steps => [[0.5, 20.0], [20.0, 120.0], [3.0, 40.0]],
             Cubic | Bbr | Peers | Reroute => [[2.0, 30.0], [10.0, 150.0], [0.5, 10.0]],
-            NarrowUplink | BothWays | Neighbors | LinuxBbr | Codel => {
+            NarrowUplink | BothWays | Neighbors | LinuxBbr | Codel | CodelJitter | Crowded => {
                 [[2.0, 20.0], [10.0, 150.0], [0.5, 10.0]]
             }
-            SharedPolicer => [[0.5, 10.0], [10.0, 150.0], [1.0, 1.0]],
+            SharedPolicer | CubicPolicer => [[0.5, 10.0], [10.0, 150.0], [1.0, 1.0]],
+            Wireless => [[2.0, 100.0], [2.0, 200.0], [1.0, 1.0]],
             Near => [[5.0, 50.0], [0.3, 1.5], [100.0, 1_000.0]],
             Shallow => [[20.0, 100.0], [10.0, 40.0], [0.05, 0.3]],
             Short => [[2.0, 300.0], [10.0, 300.0], [0.3, 10.0]],
@@ -185,12 +201,16 @@ impl Draft {
         let (warm_up, measured) = match kind {
             Radio | Steps | Reroute => (1.0, 30.0),
             Cubic | Bbr | Peers | Neighbors | LinuxBbr | Codel => (5.0, 30.0),
+            CodelJitter | Crowded | CubicPolicer => (5.0, 30.0),
             NarrowUplink | BothWays | SharedPolicer => (5.0, 15.0),
             _ => (2.0, (500.0 * SLOT_BITS / rate).max(6.0)),
         };
         let scenario = Scenario {
             seed,
-            label: format!("{mbit:.2} Mbit/s, {millis:.0} ms, queue of {bdps:.1} BDP"),
+            label: match kind {
+                Wireless | Crowded => format!("{mbit:.2} Mbit/s, {millis:.0} ms"),
+                _ => format!("{mbit:.2} Mbit/s, {millis:.0} ms, queue of {bdps:.1} BDP"),
+            },
             bottleneck: Bottleneck::new().rate_bits(rate as u64).queue_bytes(queue),
             capacity: Capacity::Rate(rate),
             rtt,
@@ -211,10 +231,16 @@ impl Draft {
         }
     }
 
-    fn change_links(&mut self, directions: usize, change: impl Fn(Link) -> Link) {
-        for link in &mut self.scenario.links[..directions] {
-            *link = change(link.clone());
-        }
+    fn change_links(&mut self, change: impl Fn(Link) -> Link) {
+        self.scenario.links = self.scenario.links.clone().map(change);
+    }
+
+    /// Draws the time that the queue holds, which is at least that of three datagrams.
+    fn set_queue(&mut self, seconds: [f64; 2]) {
+        let bytes = (self.rate / 8.0 * log_uniform(&mut self.rng, seconds)).max(4_500.0);
+        let it = &mut self.scenario;
+        it.bottleneck = it.bottleneck.clone().queue_bytes(bytes as u64);
+        it.label += &format!(", queue of {:.0} ms", bytes * 8e3 / self.rate);
     }
 
     fn set_slots(&mut self, slots: Vec<Duration>) {
@@ -229,14 +255,14 @@ impl Draft {
         self.scenario.links[1] = self.scenario.links[1].clone().recorded_capacity(acks);
     }
 
-    fn add_jitter(&mut self) {
-        let jitter = self.rng.duration(self.scenario.rtt);
-        self.change_links(2, |link| link.jitter(jitter));
+    fn add_jitter(&mut self, most: Duration) {
+        let jitter = self.rng.duration(most);
+        self.change_links(|link| link.jitter(jitter));
         self.scenario.label += &format!(", jitter {jitter:.0?}");
     }
 
-    fn add_bursts(&mut self) {
-        let every = Duration::from_secs_f64(log_uniform(&mut self.rng, [0.002, 0.2]));
+    fn add_bursts(&mut self, seconds: [f64; 2]) {
+        let every = Duration::from_secs_f64(log_uniform(&mut self.rng, seconds));
         self.scenario.bottleneck = self.scenario.bottleneck.clone().bursts_every(every);
         self.scenario.label += &format!(", bursts every {every:.0?}");
     }
@@ -244,21 +270,53 @@ impl Draft {
     fn add_reroutes(&mut self) {
         let every = Duration::from_millis(self.rng.between(4_000, 15_000));
         let delays = [(); 8].map(|()| self.rng.duration(Duration::from_millis(75)));
-        self.change_links(2, |link| link.recorded_delays(every, delays));
+        self.change_links(|link| link.recorded_delays(every, delays));
     }
 
-    fn add_loss(&mut self, directions: usize) {
-        let rate = 0.25 * self.rng.unit().powi(2);
+    /// Sets the rates at which data and ACKs are lost, in bursts of this mean length.
+    fn set_loss(&mut self, rates: [f64; 2], burst: f64) {
+        for (link, rate) in self.scenario.links.iter_mut().zip(rates) {
+            let loss = match burst > 1.0 && rate > 0.0 {
+                true => Loss::bursts(rate, burst),
+                false => Loss::random(rate),
+            };
+            *link = link.clone().loss(loss).lose_after_queue();
+        }
+        let [data, acks] = rates;
+        self.scenario.loss = data;
+        self.scenario.label += &format!(", loss {data:.3} and {acks:.3} in bursts of {burst}");
+    }
+
+    /// Draws the loss rates of data and of ACKs. Lost ACKs are evidence of random loss, so a third
+    /// of the paths lose none, a third as many as of the data, and a third an unrelated share.
+    fn draw_loss_rates(&mut self, draw: fn(&mut Rng) -> f64) -> [f64; 2] {
+        let [data, unrelated] = [(); 2].map(|()| draw(&mut self.rng));
+        [data, self.rng.pick(&[0.0, data, unrelated])]
+    }
+
+    fn add_loss(&mut self, may_lose_acks: bool) {
+        let [data, acks] = self.draw_loss_rates(|rng| 0.25 * rng.unit().powi(2));
         let burst = log_uniform(&mut self.rng, [0.4, 15.0]).round().max(1.0);
-        let loss = match burst > 1.0 {
-            true => Loss::bursts(rate, burst),
-            false => Loss::random(rate),
-        };
-        self.change_links(directions, |it| it.loss(loss.clone()).lose_after_queue());
-        self.scenario.loss = rate;
-        self.scenario.label += &format!(", loss {rate:.3} in bursts of {burst}");
+        self.set_loss([data, acks * f64::from(may_lose_acks)], burst);
         if self.rng.chance(0.5) {
-            self.add_jitter();
+            self.add_jitter(self.scenario.rtt);
+        }
+    }
+
+    fn set_wireless(&mut self) {
+        let rate = log_uniform(&mut self.rng, [0.01, 0.1]);
+        self.set_loss([rate, 0.0], 1.0);
+        // Even a short queue holds a whole burst.
+        let burst = log_uniform(&mut self.rng, [0.002, 0.02]);
+        match self.rng.index(10) {
+            0 => self.add_policer(),
+            1..=3 => self.set_queue([burst + 0.001, burst + 0.013]),
+            _ => self.set_queue([0.03, 0.3]),
+        }
+        match self.rng.index(3) {
+            0 => self.add_jitter(Duration::from_millis(10)),
+            1 => self.add_bursts([burst; 2]),
+            _ => {}
         }
     }
 
@@ -274,7 +332,7 @@ impl Draft {
 
     fn add_flows(&mut self, count: usize, rival: Option<Congestion>) {
         // Without jitter, the phase of the flows would decide whose packets are dropped.
-        self.change_links(2, |link| link.jitter(Duration::from_millis(1)));
+        self.change_links(|link| link.jitter(Duration::from_millis(1)));
         let after = self.rng.duration(Duration::from_secs(8)) / count as u32;
         let flows = &mut self.scenario.flows;
         flows[0].after = after;
@@ -301,6 +359,18 @@ impl Draft {
         self.set_streams(1);
     }
 
+    fn add_codel(&mut self) {
+        self.add_neighbors();
+        self.scenario.bottleneck = self.scenario.bottleneck.clone().codel();
+    }
+
+    fn set_crowded(&mut self) {
+        self.set_queue([0.004, 0.022]);
+        let count = 2 + self.rng.index(7);
+        self.add_flows(count, Some(Congestion::Cubic));
+        self.scenario.flows.sort_by_key(|it| it.rival.is_none());
+    }
+
     fn set_streams(&mut self, least: u64) {
         let count = self.rng.pick(&[1, 1, 2, 4, 6, 8]).max(least);
         self.scenario = self.scenario.clone().with_streams(count);
@@ -308,16 +378,14 @@ impl Draft {
     }
 
     fn add_light_loss(&mut self) {
-        let rate = log_uniform(&mut self.rng, [0.002, 0.05]);
-        self.change_links(2, |it| it.loss(Loss::random(rate)).lose_after_queue());
-        self.scenario.loss = rate;
-        self.scenario.label += &format!(", loss {rate:.3}");
+        let rates = self.draw_loss_rates(|rng| log_uniform(rng, [0.002, 0.05]));
+        self.set_loss(rates, 1.0);
     }
 
     fn add_uneven_acks(&mut self) {
         let time = Duration::from_secs_f64(log_uniform(&mut self.rng, [0.002, 0.06]));
         if self.rng.chance(0.5) {
-            self.change_links(2, |link| link.jitter(time));
+            self.change_links(|link| link.jitter(time));
             self.scenario.label += &format!(", jitter {time:.0?}");
         } else {
             let acks = &mut self.scenario.links[1];

@@ -4,12 +4,14 @@
 //! have the default configuration, apart from their controller.
 
 mod apps;
+mod baseline;
 mod capacity;
 mod draw;
 mod linux_bbr;
 mod scenario;
 mod summary;
 
+pub use baseline::{Baseline, Change};
 pub use capacity::Capacity;
 pub use draw::Kind;
 pub use linux_bbr::linux_bbr;

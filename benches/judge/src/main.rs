@@ -1,10 +1,13 @@
 //! Prints the scores of a congestion controller for each kind of path.
 
+use std::error::Error;
 use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::process::ExitCode;
 use std::sync::Mutex;
-use std::thread;
+use std::{fs, thread};
 
-use aqueduct_judge::{Kind, Score, Summary};
+use aqueduct_judge::{Baseline, Change, Kind, Scenario, Score, Summary, linux_bbr};
 use aqueduct_proto::congestion::Congestion;
 use clap::{Parser, ValueEnum};
 
@@ -28,6 +31,12 @@ struct Arguments {
     /// Print each path too
     #[arg(long)]
     each: bool,
+    /// Write the scores of each path to this file
+    #[arg(long, value_name = "FILE")]
+    save: Option<PathBuf>,
+    /// List the tenth of each kind's paths that has lost most since this file was saved
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -36,21 +45,55 @@ enum Controller {
     Bbr,
     Cubic,
     NewReno,
+    /// The model of Linux's BBR
+    LinuxBbr,
 }
 
-fn main() {
-    let arguments = Arguments::parse();
+fn main() -> ExitCode {
+    if let Err(error) = judge(&Arguments::parse()) {
+        eprintln!("error: {error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+fn judge(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     let kinds = match arguments.kinds.as_slice() {
         [] => Kind::value_variants(),
         kinds => kinds,
     };
+    let text = arguments.baseline.as_ref().map(fs::read_to_string);
+    let earlier: Option<Baseline> = text.transpose()?.map(|it| it.parse()).transpose()?;
     println!("Each measure has the mean, the value that nine paths in ten reach, and the worst.");
     println!(
         "| Kind | Goodput | Fairness | Neighbors | p95 queue, ms | Waste, % | ACKs, % | Time over floor | Failed connects |"
     );
     println!("|---|--:|--:|--:|--:|--:|--:|--:|--:|");
+    let (mut all, mut worst) = (Baseline::default(), Vec::new());
     for kind in kinds {
-        let scores = score_all(*kind, &arguments);
+        let (mut paths, mut scores) = (Baseline::default(), Vec::new());
+        for (scenario, score) in score_all(*kind, arguments) {
+            paths.insert(&scenario, &score);
+            scores.push(score);
+        }
+        print_summary(*kind, &scores);
+        if let Some(earlier) = &earlier {
+            let changes = paths.worst_tenth(earlier);
+            let changes = changes.map_err(|path| format!("the baseline lacks {path}"))?;
+            worst.extend(changes.into_iter().map(|it| (*kind, it)));
+        }
+        all.merge(paths);
+    }
+    if earlier.is_some() {
+        print_changes(&worst);
+    }
+    if let Some(file) = &arguments.save {
+        fs::write(file, all.to_string())?;
+    }
+    Ok(())
+}
+
+fn print_summary(kind: Kind, scores: &[Score]) {
         let values = |measure: fn(&Score) -> f64| scores.iter().map(measure);
         let cells = [
             (3, Summary::of_gain(values(|it| it.goodput))),
@@ -70,17 +113,29 @@ fn main() {
         let time = times.map(|it| show((2, Summary::of_cost(it.into_iter()))));
         let (cells, time) = (cells.map(show).join(" | "), time.unwrap_or_default());
         let failed: usize = scores.iter().map(|it| it.failed_connects).sum();
-        println!("| {kind:?} | {cells} | {time} | {failed} |");
+    println!("| {kind:?} | {cells} | {time} | {failed} |");
+}
+
+fn print_changes(changes: &[(Kind, Change)]) {
+    println!("\nThese paths have lost most since the baseline. More of each measure is better.");
+    println!("| Kind | Measure | Before | After | Path |");
+    println!("|---|---|--:|--:|---|");
+    for (kind, it) in changes {
+        println!(
+            "| {kind:?} | {} | {:.3} | {:.3} | {} |",
+            it.measure, it.before, it.after, it.path
+        );
     }
 }
 
 /// Runs the paths of one kind on all cores.
-fn score_all(kind: Kind, arguments: &Arguments) -> Vec<Score> {
+fn score_all(kind: Kind, arguments: &Arguments) -> Vec<(Scenario, Score)> {
     let controller = match arguments.controller {
         Controller::Auto => Congestion::Auto,
         Controller::Bbr => Congestion::Bbr,
         Controller::Cubic => Congestion::Cubic,
         Controller::NewReno => Congestion::NewReno,
+        Controller::LinuxBbr => linux_bbr(),
     };
     let first = u64::from(arguments.seed);
     let seeds = Mutex::new(first..first + u64::from(arguments.paths.get()));
@@ -94,7 +149,7 @@ fn score_all(kind: Kind, arguments: &Arguments) -> Vec<Score> {
         if arguments.each {
             println!("{kind:?} {seed}: {score:.3?} on {}", scenario.label);
         }
-        score
+        (scenario, score)
     };
     let work = || std::iter::from_fn(next).map(score).collect::<Vec<_>>();
     let cores = thread::available_parallelism().map_or(1, usize::from);
