@@ -554,7 +554,7 @@ impl Config {
     /// Sets the loss rate, in thousandths, that BBR treats as random instead of as congestion.
     ///
     /// Use this on lossy paths that other traffic does not share. The default is 0, and the maximum
-    /// is 150. [`Congestion::Auto`] also tolerates the random loss that it measures.
+    /// is 150. BBR also tolerates the random loss that it measures.
     #[must_use]
     pub fn with_loss_tolerance(mut self, thousandths: u16) -> Self {
         self.loss_tolerance = thousandths;

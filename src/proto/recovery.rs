@@ -144,10 +144,10 @@ impl Recovery {
         }
     }
 
-    /// Returns whether to request ACKs twice as often. The named controllers were designed for the
+    /// Returns whether to request ACKs twice as often. NewReno and CUBIC were designed for the
     /// ACKs of TCP, and any sender must learn of its losses soon.
     pub(crate) fn needs_more_acks(&self) -> bool {
-        !self.control.has_chosen_bbr() || self.has_recent_loss() && !self.are_acks_queued()
+        !self.control.uses_bbr() || self.has_recent_loss() && !self.are_acks_queued()
     }
 
     /// Enables ECN. Call this once the peer is known to report ECN counts. Packets are marked as

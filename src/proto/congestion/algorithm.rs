@@ -102,7 +102,7 @@ impl Algorithm {
     fn decide(&mut self, sample: &AckSample) {
         if let Algorithm::Auto(auto) = self {
             match Auto::prefers_bbr(sample) {
-                Some(true) => *self = Algorithm::Bbr(Box::new(Bbr::adaptive(auto.setup))),
+                Some(true) => *self = Algorithm::Bbr(Box::new(Bbr::new(auto.setup))),
                 Some(false) => *self = Algorithm::Cubic(auto.cubic.clone()),
                 None => {}
             }

@@ -26,11 +26,11 @@ pub enum Congestion {
     NewReno,
     /// CUBIC (RFC 9438) with HyStart++ (RFC 9406).
     Cubic,
-    /// BBR version 3 (draft-ietf-ccwg-bbr).
+    /// BBR version 3 (draft-ietf-ccwg-bbr) on every path. Unlike the draft, it measures random loss
+    /// and jitter and tolerates them, and bounds its own queue.
     Bbr,
-    /// The default: CUBIC if a path's first RTT is below 2 ms, and otherwise BBR. It measures
-    /// random loss and tolerates it, and switches a low-RTT path to BBR too if that is lossy or
-    /// keeps a long queue. Only CUBIC uses ECN.
+    /// The default: CUBIC if a path's first RTT is below 2 ms, and otherwise [`Congestion::Bbr`]. It
+    /// switches a low-RTT path to BBR too if that is lossy or keeps a long queue. Only CUBIC uses ECN.
     #[default]
     Auto,
     /// A controller created by [`Congestion::custom`].

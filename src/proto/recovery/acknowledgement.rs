@@ -75,9 +75,9 @@ impl Recovery {
         self.commit_batch();
         let (next, inflight_before) = (self.next_number(), self.in_flight.bytes());
         let largest_in_block = ranges.clone().next().map(|range| *range.end());
-        // Only the BBR of `Auto` uses timestamps, from the ACK after the one that has chosen it.
+        // Only BBR uses timestamps. With `Auto`, it does from the ACK after the one that has chosen it.
         let peer = PeerTiming {
-            arrival: report.arrival.filter(|_| self.control.has_chosen_bbr()),
+            arrival: report.arrival.filter(|_| self.control.uses_bbr()),
             delay: report.delay.min(STEADY_ACK_DELAY.duration()),
         };
         if self.was_suspended(now) {

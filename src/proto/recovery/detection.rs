@@ -113,9 +113,10 @@ impl Recovery {
     /// congestion, and so are all timeouts behind a long queue.
     fn may_be_in_burst(&self, count: u32) -> bool {
         let is_far = self.rtt().min_rtt().is_none_or(|it| it >= DATA_CENTER_RTT);
-        let is_auto = matches!(self.control.choice(), Congestion::Auto) && is_far;
+        let may_use_bbr = matches!(self.control.choice(), Congestion::Auto | Congestion::Bbr);
         let is_stalled = count >= STALLED_TIMEOUTS && self.rtt().srtt() < Some(CROWDED_RTT);
-        let is_likely = self.control.controller().is_path_lossy() || is_auto && is_stalled;
+        let is_likely =
+            self.control.controller().is_path_lossy() || may_use_bbr && is_far && is_stalled;
         is_likely && self.control.is_window_full(self.in_flight.bytes())
     }
 

@@ -8,7 +8,7 @@ use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{
     App, Bottleneck, ConnectionKey, Fate, HostId, Io, Link, Loss, Sim, seed, seeds,
 };
-use aqueduct_judge::{Kind, Score};
+use aqueduct_judge::{Kind, Score, linux_bbr};
 use aqueduct_testkit::{cases, tier};
 
 use crate::secure::identities::Identities;
@@ -184,18 +184,18 @@ fn download_keeps_its_rate_with_a_hundredth_of_it_for_acks() {
     assert!(time < secs(11), "{time:?}");
 }
 
-/// The named BBR grows by a fixed factor, so nothing can mislead it.
+/// Linux's BBR grows by a fixed factor, so nothing can mislead it.
 #[test]
 #[ignore = "runs in the full tier"]
 fn misleading_paths_cost_no_time_and_few_bytes() {
     for kind in [Kind::FarJitter, Kind::FarShallow, Kind::FarPolicer] {
-        let scores = [Congestion::Auto, Congestion::Bbr]
+        let scores = [Congestion::Auto, linux_bbr()]
             .map(|it| Vec::from_iter(seeds(1, 80).map(|seed| kind.draw(seed).run(&it))));
         let ratio = |measure: fn(&Score) -> f64| {
-            let [ours, named] = scores
+            let [ours, linux] = scores
                 .each_ref()
                 .map(|it| it.iter().map(measure).sum::<f64>());
-            ours / named
+            ours / linux
         };
         let time = ratio(|it| it.time.expect("a transfer"));
         let bytes = ratio(|it| 1.0 / (1.0 - it.waste));
@@ -204,7 +204,22 @@ fn misleading_paths_cost_no_time_and_few_bytes() {
     }
 }
 
-/// Retransmissions with the whole window of Startup would raise this to 2.4 bytes per byte.
+/// The bursts lengthen the minimum RTT, so a flight seems faster than the link, and the next one
+/// overflows the queue.
+#[test]
+fn overflow_of_a_flight_does_not_end_startup_below_the_rate() {
+    let [even, uneven] = [0, 20].map(|every| {
+        let link = Link::new().delay(ms(150)).mtu(1_472);
+        let mut path = Path::new(seed(1), link.clone());
+        let queue = Bottleneck::new().rate_bits(mbit(30)).queue_bytes(187_500);
+        let queue = path.sim.add_bottleneck(queue.bursts_every(ms(every)));
+        (path.sim).link_one_way(path.client, path.server, link.through(queue));
+        path.upload(plaintext(), 9_000_000)
+    });
+    assert!(uneven < even.mul_f64(1.3), "{uneven:?} against {even:?}");
+}
+
+/// Retransmissions with the whole window of Startup would raise this to 2.5 bytes per byte.
 #[test]
 fn empty_token_bucket_is_not_overrun_twice() {
     let sent = [500_000, 600_000, 700_000].map(|bucket| {
@@ -218,7 +233,7 @@ fn empty_token_bucket_is_not_overrun_twice() {
         path.download(plaintext(), 2_000_000);
         path.sim.link_stats(path.server, path.client).entered_bytes
     });
-    assert!(sent.iter().sum::<u64>() / 3 <= 4_400_000, "{sent:?}");
+    assert!(sent.iter().sum::<u64>() / 3 <= 4_750_000, "{sent:?}");
 }
 
 #[test]

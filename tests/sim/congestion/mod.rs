@@ -8,6 +8,7 @@ mod bbr;
 mod coexistence;
 mod completion_time;
 mod cubic;
+mod data_loss;
 mod default_controller;
 mod fairness;
 mod harness;

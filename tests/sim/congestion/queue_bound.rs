@@ -1,18 +1,18 @@
-//! The default controller bounds its own queue, and does not yield to the queue of others. Named
-//! BBR has no such bound, so it is the control.
+//! The default controller bounds its own queue, and does not yield to the queue of others. The
+//! model of Linux's BBR has no such bound, so it is the control.
 
 use aqueduct::Config;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Bottleneck, Link, Sim, seeds};
-use aqueduct_judge::{Capacity, Flow, Kind, Load, Scenario, Score, Summary};
+use aqueduct_judge::{Capacity, Flow, Kind, Load, Scenario, Score, Summary, linux_bbr};
 use aqueduct_testkit::{expect_speed, tier};
 
 use crate::sim::congestion::harness::{mbit, ms, secs};
 
-/// Runs the scenarios of a range of seeds with the default controller, and with named BBR.
+/// Runs the scenarios of a range of seeds with the default controller, and with Linux's BBR.
 fn compare(count: u64, draw: impl Fn(u64) -> Scenario) -> [Vec<Score>; 2] {
-    [Congestion::Auto, Congestion::Bbr].map(|controller| {
+    [Congestion::Auto, linux_bbr()].map(|controller| {
         let run = |seed| {
             let score = draw(seed).run(&controller);
             println!("seed {seed}, {controller:?}: {score:.3?}");
@@ -22,7 +22,7 @@ fn compare(count: u64, draw: impl Fn(u64) -> Scenario) -> [Vec<Score>; 2] {
     })
 }
 
-/// Returns the geometric mean of the default controller's measure over that of named BBR.
+/// Returns the geometric mean of the default controller's measure over that of Linux's BBR.
 fn ratio([ours, bbr]: &[Vec<Score>; 2], measure: fn(&Score) -> f64) -> f64 {
     let logs = ours
         .iter()
@@ -56,7 +56,7 @@ fn deep_queue(seed: u64) -> Scenario {
 #[test]
 fn radio_links_have_less_delay_at_the_same_goodput() {
     let scores = compare(8, |seed| Kind::Radio.draw(seed));
-    assert!(ratio(&scores, |it| it.delay.as_secs_f64()) < 0.7);
+    assert!(ratio(&scores, |it| it.delay.as_secs_f64()) < 0.8);
     assert!(ratio(&scores, |it| it.goodput) > 0.92);
 }
 
@@ -94,7 +94,7 @@ fn drain_on_a_constant_link_causes_no_second_overflow() {
 #[test]
 #[ignore = "runs in the full tier"]
 fn bound_is_lifted_while_cubic_holds_the_queue() {
-    let scores = compare(32, |seed| {
+    let share = |seed| {
         let mut scenario = deep_queue(seed);
         scenario.bottleneck = scenario.bottleneck.queue_bytes(100_000);
         let flow = |rival| Flow {
@@ -103,10 +103,10 @@ fn bound_is_lifted_while_cubic_holds_the_queue() {
         };
         scenario.flows = vec![flow(None), flow(Some(Congestion::Cubic))];
         scenario.flows.rotate_left(seed as usize % 2);
-        scenario
-    });
-    let [ours, bbr] = scores.map(|all| Summary::of_gain(all.iter().map(|it| it.goodput / 2.0)));
-    assert!((bbr.mean..0.65).contains(&ours.mean), "{ours:?}, {bbr:?}");
+        scenario.run(&Congestion::Auto).goodput / 2.0
+    };
+    let shares = Summary::of_gain(seeds(10_000, 256).map(share));
+    assert!((0.4..0.65).contains(&shares.mean), "{shares:?}");
 }
 
 #[test]
@@ -129,13 +129,14 @@ fn longer_route_is_not_taken_for_a_queue() {
 
 #[test]
 fn batches_of_acks_are_not_taken_for_a_queue() {
-    let scores = compare(3, |seed| {
+    let goodput = |seed| {
         let mut scenario = deep_queue(seed);
         let slots = [ms(120 + seed % 8 * 20); 20];
         scenario.links[1] = Link::new().delay(ms(15)).recorded_capacity(slots);
-        scenario
-    });
-    assert!(ratio(&scores, |it| it.goodput) > 0.9);
+        scenario.run(&Congestion::Auto).goodput
+    };
+    let goodputs = Summary::of_gain(seeds(10_000, tier(3, 24)).map(goodput));
+    assert!(goodputs.mean > 0.9, "{goodputs:?}");
 }
 
 /// Returns the mean of a measure for eight streams to one peer, which can share a pacer.

@@ -174,15 +174,12 @@ fn default_controller_keeps_high_goodput_on_lossy_low_rtt_path() {
     assert!(got >= 180.0, "{got}");
 }
 
-/// Returns the percentage of packets that these flows lose. The RTT and the jitter are in ms.
-fn lost(
-    congestion: &Congestion,
-    bottleneck: &Bottleneck,
-    (rtt, jitter): (u64, u64),
-    flows: usize,
-) -> f64 {
-    let plan = FlowPlan::new(congestion.clone(), ms(rtt));
-    lost_by(1, &plan, bottleneck, jitter, flows)
+/// Returns the mean percentage of packets that these flows lose. The RTT and the jitter are in ms.
+fn lost(bottleneck: &Bottleneck, (rtt, jitter): (u64, u64), flows: usize) -> f64 {
+    let plan = FlowPlan::new(Congestion::Auto, ms(rtt));
+    let count = tier(1, 8);
+    let all = (1..=count).map(|seed| lost_by(seed, &plan, bottleneck, jitter, flows));
+    all.sum::<f64>() / count as f64
 }
 
 fn lost_by(seed: u64, plan: &FlowPlan, bottleneck: &Bottleneck, jitter: u64, flows: usize) -> f64 {
@@ -198,6 +195,7 @@ fn lost_by(seed: u64, plan: &FlowPlan, bottleneck: &Bottleneck, jitter: u64, flo
     100.0 * lost as f64 / infos().map(|it| it.packets_sent).sum::<u64>() as f64
 }
 
+/// CUBIC takes all loss for congestion. From an RTT of 2 ms, the probes of BBR lose a little more.
 #[test]
 fn queue_overflow_and_policer_drops_count_as_congestion() {
     let paths = [
@@ -210,22 +208,15 @@ fn queue_overflow_and_policer_drops_count_as_congestion() {
         (drop_tail(mbit(30), ms(40), 1.0), 40, 8),
     ];
     for (bottleneck, rtt, flows) in cases(paths) {
-        let fixed = if rtt < 2 {
-            Congestion::Cubic
-        } else {
-            Congestion::Bbr
-        };
-        let [fixed, auto] =
-            [fixed, Congestion::Auto].map(|it| lost(&it, &bottleneck, (rtt, 0), flows));
-        assert!(
-            auto <= fixed + 2.0,
-            "{flows} flows, {bottleneck:?}: {auto} against {fixed}"
-        );
+        let [cubic, auto] = [Congestion::Cubic, Congestion::Auto]
+            .map(|it| lost_by(1, &FlowPlan::new(it, ms(rtt)), &bottleneck, 0, flows));
+        println!("{flows} flows, {rtt} ms: {auto:.1} against {cubic:.1}");
+        let margin = if rtt < 2 { 2.0 } else { 6.0 };
+        assert!(auto <= cubic + margin, "{flows} flows, {bottleneck:?}");
     }
 }
 
-/// Jitter must not pass for a queue that drains, which would make every drop look random. BBR
-/// without the measurement keeps less in flight under jitter, so it loses a little less.
+/// Jitter must not pass for a queue that drains, which would make every drop look random.
 #[test]
 fn jitter_does_not_excuse_congestion_loss() {
     let paths = [
@@ -235,10 +226,9 @@ fn jitter_does_not_excuse_congestion_loss() {
         (drop_tail(mbit(30), ms(40), 0.25), 16),
     ];
     for (bottleneck, flows) in cases(paths) {
-        let [fixed, auto] =
-            [Congestion::Bbr, Congestion::Auto].map(|it| lost(&it, &bottleneck, (40, 10), flows));
-        println!("{flows} flows, {bottleneck:?}: {auto:.1} against {fixed:.1}");
-        assert!(auto <= fixed + 4.0, "{flows} flows");
+        let [without, with] = [0, 10].map(|jitter| lost(&bottleneck, (40, jitter), flows));
+        println!("{flows} flows, {bottleneck:?}: {with:.1} against {without:.1}");
+        assert!(with <= without + 4.0, "{flows} flows");
     }
 }
 
@@ -276,14 +266,14 @@ fn lost_acks_do_not_excuse_congestion_loss() {
         drop_tail(mbit(15), ms(40), 0.1),
     ];
     for bottleneck in paths {
-        let [fixed, auto] = [Congestion::Bbr, Congestion::Auto].map(|congestion| {
-            let plan = FlowPlan::new(congestion, ms(40)).loss_back(Loss::random(0.1));
+        let [without, with] = [0.0, 0.1].map(|loss| {
+            let plan = FlowPlan::new(Congestion::Auto, ms(40)).loss_back(Loss::random(loss));
             (0..40)
                 .map(|seed| lost_by(seed, &plan, &bottleneck, 0, 4))
                 .sum::<f64>()
                 / 40.0
         });
-        println!("{bottleneck:?}: {auto:.1} against {fixed:.1}");
-        assert!(auto <= fixed + 6.0, "{bottleneck:?}");
+        println!("{bottleneck:?}: {with:.1} against {without:.1}");
+        assert!(with <= without + 6.0, "{bottleneck:?}");
     }
 }

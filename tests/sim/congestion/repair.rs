@@ -58,7 +58,8 @@ struct Run {
     seed: u64,
     bottleneck: Bottleneck,
     rtt: Duration,
-    loss: Loss,
+    /// The loss on the way to the server, and on the way back.
+    loss: [Loss; 2],
     size: usize,
     interval: Duration,
     count: u32,
@@ -91,7 +92,7 @@ impl Run {
             seed: seed(1),
             bottleneck: drop_tail(mbit(10), ms(80), 1.0),
             rtt: ms(80),
-            loss: Loss::random(loss),
+            loss: [loss; 2].map(Loss::random),
             size,
             interval: ms(interval),
             count: if size < 3_000 { 2_000 } else { 400 },
@@ -119,7 +120,8 @@ impl Run {
         for (from, to) in hosts.iter().flat_map(|&it| [(it, server), (server, it)]) {
             let queue = sim.add_bottleneck(self.bottleneck.clone());
             let link = (self.faults)(Link::new().delay(self.rtt / 2).mtu(1_472));
-            sim.link_one_way(from, to, link.loss(self.loss.clone()).through(queue));
+            let loss = self.loss[usize::from(from == server)].clone();
+            sim.link_one_way(from, to, link.loss(loss).through(queue));
         }
         let latencies = Rc::<RefCell<Vec<Duration>>>::default();
         let messages = || Messages {
@@ -195,6 +197,17 @@ fn fec_cuts_tail_latency_of_small_messages() {
 }
 
 #[test]
+fn only_the_direction_that_loses_packets_gets_repair() {
+    let [up, down] = [[0.05, 0.0], [0.0, 0.05]].map(|loss| {
+        let mut run = Run::new(200, 20, 0.0);
+        run.loss = loss.map(Loss::random);
+        run.run()
+    });
+    assert!(up.p99 <= ms(120) && up.overhead() > 0.2, "{up:?}");
+    assert!(down.p99 <= ms(120) && down.overhead() < 0.2, "{down:?}");
+}
+
+#[test]
 fn frequent_messages_share_their_repair_in_every_mode() {
     let secure = [Identities::keys(), Identities::certificates(3_000, 3_000)];
     let secure = secure.map(|it| [it.client, it.server]);
@@ -260,7 +273,7 @@ fn repair_restores_the_right_bytes_despite_reordering_and_duplicates() {
         let run = Run {
             seed,
             count: 500,
-            loss: Loss::bursts(0.06, 2.0),
+            loss: [(); 2].map(|()| Loss::bursts(0.06, 2.0)),
             faults: |link| link.reordering_jitter(ms(12)).duplicate(0.1, 2),
             ..Run::new(1 + (seed % 600 * 83 % 600) as usize, 3 + seed % 20, 0.0)
         };
@@ -315,7 +328,7 @@ fn no_fec_packets_are_sent_when_unneeded_or_disabled() {
         ..Run::new(5_000, 20, 0.05)
     };
     let lossless = Run {
-        loss: Loss::random(0.0),
+        loss: [Loss::None, Loss::None],
         ..lossy.clone()
     };
     let short = Run {

@@ -4,7 +4,7 @@ use aqueduct::Config;
 use aqueduct::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Bottleneck, Link, Loss, Sim, seed, seeds};
-use aqueduct_judge::{Capacity, Flow, Load, Scenario, Score, Summary, Uplink, linux_bbr};
+use aqueduct_judge::{Baseline, Capacity, Flow, Load, Scenario, Score, Summary, Uplink, linux_bbr};
 use aqueduct_testkit::{cases, tier};
 
 use crate::sim::congestion::harness::{mbit, ms, secs};
@@ -141,6 +141,13 @@ fn flow_that_joins_a_full_queue_does_not_take_its_loss_for_random() {
     }
 }
 
+/// No queue seems to stand, because this one holds only 6 ms.
+#[test]
+fn flow_that_joins_a_very_short_queue_does_not_take_its_loss_for_random() {
+    let scenario = beside(path(6, 120, 4_500), 6, Congestion::Cubic);
+    assert!(means_of(tier(8, 32), scenario)(|it| it.goodput) < 3.0);
+}
+
 #[test]
 fn judge_counts_failed_connects_and_does_not_wait_for_their_data() {
     let mut scenario = path(8, 40, 100_000);
@@ -152,6 +159,45 @@ fn judge_counts_failed_connects_and_does_not_wait_for_their_data() {
     let score = scenario.run(&Congestion::Auto);
     assert_eq!(score.failed_connects, 40);
     assert!(score.time < Some(200.0 / 0.06), "{score:?}");
+}
+
+#[test]
+fn judge_lists_the_paths_that_have_lost_most_since_a_saved_baseline() {
+    let scenario = path(1, 40, 20_000);
+    let score = scenario.run(&Congestion::Auto);
+    let baseline = |change: fn(u64, &mut Score)| {
+        let mut baseline = Baseline::default();
+        for seed in 0..20 {
+            let (mut scenario, mut score) = (scenario.clone(), score);
+            (scenario.seed, score.goodput) = (seed, 3.0);
+            change(seed, &mut score);
+            baseline.insert(&scenario, &score);
+        }
+        baseline
+    };
+    let saved: Baseline = baseline(|_, _| ()).to_string().parse().unwrap();
+    assert_eq!(baseline(|_, _| ()).worst_tenth(&saved), Ok(vec![]));
+    let later = baseline(|seed, score| match seed {
+        3 => score.goodput = 0.9,
+        7 => score.neighbors = 0.2,
+        9 => score.goodput = 0.5,
+        // This only gives up more than a fair share.
+        _ => score.goodput = 1.0,
+    });
+    let worst = later.worst_tenth(&saved).unwrap();
+    let listed = Vec::from_iter(worst.iter().map(|it| (it.path.trim(), it.measure)));
+    assert_eq!(listed, [("seed 7,", "neighbors"), ("seed 9,", "goodput")]);
+    assert!(later.worst_tenth(&Baseline::default()).is_err());
+    assert!("1\t1\tseed 0".parse::<Baseline>().is_err());
+}
+
+/// The queue of CoDel is less than an eighth of this RTT. A flow that ignores its drops takes five
+/// times its share.
+#[test]
+fn drops_of_codel_on_a_long_path_are_not_taken_for_random_loss() {
+    let mut scenario = beside(path(7, 110, 200_000), 6, Congestion::Cubic);
+    scenario.bottleneck = scenario.bottleneck.codel();
+    assert!(means(scenario)(|it| it.goodput) < 4.0);
 }
 
 #[test]

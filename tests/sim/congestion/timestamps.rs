@@ -14,9 +14,8 @@ const FLAGS_AT: usize = 39;
 const ARRIVAL: u8 = 0x04;
 const MILLION: u64 = 1_000_000;
 
-/// Starts a flow whose receiver's clock loses `ppm` parts per million.
-fn start(testbed: &mut Testbed, ppm: u64) {
-    let index = testbed.start(FlowPlan::new(Congestion::Auto, ms(40)));
+/// Lets the clock of a flow's receiver count this many microseconds in each second.
+pub(super) fn set_clock_rate(testbed: &mut Testbed, index: usize, millionths: u64) {
     let flow = testbed.flows[index];
     testbed
         .sim
@@ -26,8 +25,8 @@ fn start(testbed: &mut Testbed, ppm: u64) {
                 return Fate::Pass;
             }
             let arrival = ack.last_chunk_mut().expect("it has a header");
-            let slow = u64::from(u32::from_be_bytes(*arrival)) * (MILLION - ppm) / MILLION;
-            *arrival = (slow as u32).to_be_bytes();
+            let clock = u64::from(u32::from_be_bytes(*arrival)) * millionths / MILLION;
+            *arrival = (clock as u32).to_be_bytes();
             let sum = integrity::checksum(&ack);
             ack[4..8].copy_from_slice(&sum.to_be_bytes());
             Fate::Replace(ack)
@@ -40,7 +39,10 @@ fn queuing_delay(seed: u64, flows: usize, ppm: u64) -> Duration {
         seed,
         Bottleneck::new().rate_bits(mbit(4)).queue_bytes(1_000_000),
     );
-    (0..flows).for_each(|_| start(&mut testbed, ppm));
+    for _ in 0..flows {
+        let flow = testbed.start(FlowPlan::new(Congestion::Auto, ms(40)));
+        set_clock_rate(&mut testbed, flow, MILLION - ppm);
+    }
     testbed.run_for(secs(10));
     testbed.mark();
     testbed.run_for(secs(20));

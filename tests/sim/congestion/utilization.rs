@@ -20,7 +20,13 @@ fn flow_saturates_lossless_path_within_three_seconds() {
                 testbed.run_for(secs(10));
                 let used = testbed.meter().utilisation();
                 println!("{congestion:?}, {rate} Mbit/s, {rtt} ms, {bdps} BDP: {used:.3}");
-                assert!(used >= 0.95, "{used}");
+                // BBR also leaves its pacing margin and the time of ProbeRTT unused.
+                let least = if matches!(congestion, Congestion::Bbr) {
+                    0.94
+                } else {
+                    0.95
+                };
+                assert!(used >= least, "{used}");
             }
         }
     }

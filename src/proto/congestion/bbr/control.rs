@@ -1,7 +1,6 @@
 //! Derives the pacing rate, the send quantum and the window from the model (section 5.6).
 
 use super::arithmetic::{UNBOUNDED, bytes_in, percent, rate_of};
-use super::path_model::PathModel;
 use super::probe_rtt::PROBE_RTT_CWND_GAIN;
 use super::{Bbr, Rs, State};
 use crate::congestion::DATA_CENTER_RTT;
@@ -70,7 +69,7 @@ impl Bbr {
         if self.pacing_rate.is_none() {
             self.pacing_rate = Some(self.initial_pacing_rate(rs.srtt));
         }
-        match (self.state, self.capacity()) {
+        match (self.state, self.path.capacity()) {
             (State::Startup, Some(capacity)) => {
                 let rate = percent(self.bw, STARTUP_PACING_GAIN).max(capacity.pacing_rate());
                 self.pacing_rate = Some(rate.max(self.initial_pacing_rate(rs.srtt)));
@@ -79,9 +78,7 @@ impl Bbr {
         }
         self.set_send_quantum(rs);
         self.set_cwnd(rs);
-        if let Some(path) = &mut self.path {
-            path.update_burst_allowance(self.mtu);
-        }
+        self.path.update_burst_allowance(self.mtu);
     }
 
     /// Returns the pacing gain in percent, including the deviations from the draft.
@@ -90,7 +87,7 @@ impl Bbr {
     /// would not reduce the bytes in flight, which the window bounds. It would only delay each
     /// round's last packets by a quarter of an RTT.
     fn pacing_gain(&self) -> u64 {
-        let expects_more = self.path().is_some_and(PathModel::expects_more_capacity);
+        let expects_more = self.path.expects_more_capacity();
         match self.state {
             // The whole window may be sent in one RTT, without waiting for the next probe.
             state if expects_more && state.is_probe_bw() => state.cwnd_gain(),
@@ -99,7 +96,7 @@ impl Bbr {
                 State::ProbeBwDown.pacing_gain()
             }
             // The extended window no longer drains the queue, so the pacing rate must.
-            State::ProbeRtt if self.burst_allowance() > 0 => PROBE_RTT_CWND_GAIN,
+            State::ProbeRtt if self.path.burst_allowance() > 0 => PROBE_RTT_CWND_GAIN,
             state => state.pacing_gain(),
         }
     }
@@ -156,7 +153,7 @@ impl Bbr {
     /// Test: `bursts_after_idle_stay_within_initial_cwnd`.
     fn paces_above_delivery(&self) -> bool {
         self.state == State::Startup
-            && self.capacity().is_some()
+            && self.path.capacity().is_some()
             && self.pacing_rate > Some(percent(self.bw, STARTUP_PACING_GAIN))
     }
 
@@ -166,7 +163,7 @@ impl Bbr {
     /// Test: `clumps_of_acks_do_not_overflow_short_queue`.
     fn has_overflowed_short_queue(&self) -> bool {
         self.long_term.is_bounded()
-            && self.path().is_some_and(|path| !path.has_deep_queue())
+            && !self.path.has_deep_queue()
             && self.min_rtt.min_rtt() >= Some(DATA_CENTER_RTT)
     }
 
@@ -176,7 +173,7 @@ impl Bbr {
     /// Test: `pacing_does_not_overflow_two_packet_queue`.
     fn quantum_datagrams_min(&self, rs: &Rs) -> u64 {
         let has_lost = self.is_path_lossy() || self.long_term.is_bounded();
-        match self.path.is_some() && has_lost && !rs.is_idle {
+        match has_lost && !rs.is_idle {
             true => 1,
             false => QUANTUM_DATAGRAMS_MIN,
         }
@@ -187,14 +184,13 @@ impl Bbr {
         let (before, max_inflight) = (self.cwnd, self.max_inflight());
         if self.full_pipe.full_bw_reached {
             self.cwnd = self.cwnd.saturating_add(rs.newly_acked).min(max_inflight);
-        } else if self.state == State::Startup && self.head_start.lasts() && rs.cwnd_limited {
-            let growth = self.head_start.growth(rs.newly_acked);
-            self.cwnd = self.cwnd.saturating_add(growth);
         } else if self.cwnd < max_inflight || rs.total < self.initial_cwnd {
             self.cwnd = self.cwnd.saturating_add(rs.newly_acked);
         }
-        if let (State::Startup, Some(path)) = (self.state, &mut self.path) {
-            self.cwnd = path.grow(before, self.cwnd, rs, self.rounds.round_start);
+        if self.state == State::Startup {
+            self.cwnd = self
+                .path
+                .grow(before, self.cwnd, rs, self.rounds.round_start);
         }
         self.cwnd = self.cwnd.max(self.min_pipe_cwnd());
         if self.state == State::ProbeRtt {
@@ -253,10 +249,9 @@ impl Bbr {
     /// Returns whether a short queue has overflowed before and is filling again, as it does beside
     /// a loss-based flow.
     fn shares_full_queue(&self) -> bool {
-        let (Some(path), Some(min_rtt)) = (self.path(), self.min_rtt.min_rtt()) else {
-            return false;
-        };
-        path.has_short_queue(min_rtt) && self.long_term.is_bounded() && !path.is_lossy()
+        (self.min_rtt.min_rtt()).is_some_and(|it| self.path.has_short_queue(it))
+            && self.long_term.is_bounded()
+            && !self.path.is_lossy()
     }
 
     /// Returns the bytes in flight that fill the path without a queue: the BDP plus the ACK

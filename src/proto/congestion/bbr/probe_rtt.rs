@@ -87,7 +87,11 @@ impl Bbr {
             if self.probe_rtt.round_done {
                 self.check_probe_rtt_done(rs.now, rs.total);
             }
-        } else if rs.inflight <= self.probe_rtt_cwnd().saturating_add(self.burst_allowance()) {
+        } else if rs.inflight
+            <= self
+                .probe_rtt_cwnd()
+                .saturating_add(self.path.burst_allowance())
+        {
             self.probe_rtt.done_stamp = Some(rs.now + PROBE_RTT_DURATION);
             self.probe_rtt.round_done = false;
             self.rounds.begin(rs.total);

@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Rs;
 use super::arithmetic::{UNBOUNDED, percent};
-use super::{Rs, State};
 
 /// One round trip with loss lowers a short-term bound to no less than this percentage of its value
 /// (`Beta`).
@@ -74,27 +74,6 @@ impl ShortTerm {
         self.inflight_shortterm = self
             .inflight_latest
             .max(percent(self.inflight_shortterm, BETA));
-    }
-
-    /// Lowers the bounds for loss without a queue. The rate stays at or above [`BETA`] percent of
-    /// `max_bw`, which equals a single CUBIC reduction. The bound on the bytes in flight stays at
-    /// or above `bdp`, because that much causes no queue. These floors do not apply if congestion
-    /// has already cut the rate further.
-    pub(super) fn adapt_once(&mut self, max_bw: u64, cwnd: u64, bdp: u64) {
-        let least = percent(max_bw, BETA);
-        let is_above = self.bw_shortterm >= least;
-        self.adapt(max_bw, cwnd);
-        if is_above {
-            self.bw_shortterm = self.bw_shortterm.max(least);
-            self.inflight_shortterm = self.inflight_shortterm.max(bdp);
-        }
-    }
-
-    /// Returns whether the rate bound is between [`BETA`] and the gain of Down, times `max_bw`.
-    /// That is at most one full reduction, but enough to drain the flow's own queue.
-    pub(super) fn is_cut_once(&self, max_bw: u64) -> bool {
-        (percent(max_bw, BETA)..=percent(max_bw, State::ProbeBwDown.pacing_gain()))
-            .contains(&self.bw_shortterm)
     }
 
     /// Returns the highest delivery rate in the current round trip of loss counting, or 0 before

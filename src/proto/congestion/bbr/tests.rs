@@ -1,6 +1,5 @@
 mod capacity;
 mod draft;
-mod head_start;
 mod limits;
 mod regressions;
 mod simulator;

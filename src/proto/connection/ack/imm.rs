@@ -6,7 +6,7 @@
 //! window grows. ACK-only packets have their own sequence numbers, so the sender can count their
 //! losses, and asks for that many more.
 //!
-//! Some senders need more ACKs than that: CUBIC, the named controllers, one that loses data, and
+//! Some senders need more ACKs than that: any controller but BBR, one that loses data, and
 //! one that the receive window limits. Lost ACKs are not made up for if their delay shows that they
 //! overflow a queue. An ACK is about twice as large as that of TCP, so many downloads at once still
 //! leave a TCP upload less of a narrow uplink than TCP downloads do.

@@ -11,7 +11,7 @@ fn longest_since(pair: &Pair, from: usize) -> usize {
 
 /// Returns a configuration whose transfers take enough round trips for the MTU to change in them.
 fn gradual() -> Config {
-    Config::default().with_congestion(crate::congestion::Congestion::Bbr)
+    Config::default().with_congestion(crate::congestion::Congestion::NewReno)
 }
 
 /// Reads at the server until at least `len` bytes have arrived, and returns them.
@@ -80,9 +80,9 @@ fn window_smaller_than_mtu_does_not_block_sending() {
 fn emsgsize_resends_data_in_smaller_datagrams() {
     // The MTU search sends one probe per RTT. A small window slows the transfer, so that the search
     // ends before the transfer does.
-    let mut pair = Pair::open(gradual().with_receive_window(64 << 10));
-    let data = bytes_of(3, 0, 1_000_000);
-    pair.client.write(&data).expect("buffer space");
+    let mut pair = Pair::open(gradual().with_receive_window(48 << 10));
+    let data = bytes_of(3, 0, 800_000);
+    assert_eq!(pair.client.write(&data), Ok(data.len()));
     let mut received = receive(&mut pair, 100_000);
     assert_eq!(pair.client.info(pair.now).path_mtu, 1_472);
     pair.interface = 1_300;

@@ -85,14 +85,15 @@ impl Control {
     /// Returns the window that a later connection may start with.
     pub(in crate::recovery) fn save_window(&self, now: Time) -> Option<SavedWindow> {
         match &self.controller {
-            Algorithm::Bbr(bbr) if self.has_chosen_bbr() => bbr.save(now),
+            Algorithm::Bbr(bbr) => bbr.save(now),
             _ => None,
         }
     }
 
-    /// Lets an undecided `Auto` start with BBR, and the window of an earlier connection.
+    /// Lets BBR, or an undecided `Auto`, start with the window of an earlier connection.
     pub(in crate::recovery) fn resume_window(&mut self, saved: SavedWindow) {
-        if matches!(self.controller, Algorithm::Auto(_)) {
+        let is_new_bbr = self.uses_bbr() && self.delivery.delivered() == 0;
+        if is_new_bbr || matches!(self.controller, Algorithm::Auto(_)) {
             self.switch_to(Algorithm::Bbr(Box::new(Bbr::resumed(self.setup, saved))));
         }
     }
@@ -110,19 +111,19 @@ impl Control {
         )
     }
 
-    pub(in crate::recovery) fn has_chosen_bbr(&self) -> bool {
-        matches!(
-            (&self.choice, &self.controller),
-            (Congestion::Auto, Algorithm::Bbr(_))
-        )
+    pub(in crate::recovery) fn uses_bbr(&self) -> bool {
+        matches!(self.controller, Algorithm::Bbr(_))
     }
 
     fn has_guessed_bbr(&self) -> bool {
-        self.has_chosen_bbr() && self.bbr_score < SCORE_MAX && !self.controller.is_path_lossy()
+        matches!(self.choice, Congestion::Auto)
+            && self.uses_bbr()
+            && self.bbr_score < SCORE_MAX
+            && !self.controller.is_path_lossy()
     }
 
     fn switch_to_bbr(&mut self) {
-        self.switch_to(Algorithm::Bbr(Box::new(Bbr::adaptive(self.setup))));
+        self.switch_to(Algorithm::Bbr(Box::new(Bbr::new(self.setup))));
         self.bbr_score = SCORE_MAX;
     }
 

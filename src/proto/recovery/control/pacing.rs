@@ -83,10 +83,10 @@ impl Control {
     }
 
     /// Returns whether the path has delivered fewer than `FIRST_FLIGHTS` bytes, has lost none, and
-    /// has no configured burst limit. The BBR of `Auto` ends them with its first measurement.
+    /// has no configured burst limit. BBR ends them with its first measurement.
     fn is_in_first_flights(&self) -> bool {
         self.delivery.delivered() < FIRST_FLIGHTS
-            && (!self.has_chosen_bbr() || self.controller.awaits_first_flight())
+            && (!self.uses_bbr() || self.controller.awaits_first_flight())
             && self.delivery.lost() == 0
             && self.setup.max_burst_segments >= BURST_SEGMENTS
     }
@@ -94,7 +94,7 @@ impl Control {
     /// Returns the least pacing rate while the shared pacer is on, which is the minimum window per
     /// `rtt`. BBR can take a wait for a ticket for a slow path, and would then leave its turns unused.
     fn shared_rate_min(&self, rtt: Duration) -> u64 {
-        match self.has_chosen_bbr() {
+        match self.uses_bbr() {
             true => whole(float(minimum_window(self.mtu)) / rtt.as_secs_f64()),
             false => 0,
         }

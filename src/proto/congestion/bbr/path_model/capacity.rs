@@ -1,4 +1,4 @@
-//! The Startup of `Congestion::Auto`, which grows toward the capacity that its flights have shown.
+//! Lets Startup grow toward the capacity that its flights have shown.
 //!
 //! A *flight* is a run of packets that were sent without a pause. Its last ACK would arrive one
 //! minimum RTT after its first packet left, if sending and forwarding took no time. Its bytes divided
@@ -44,10 +44,12 @@ const QUEUED_BDPS: u64 = 3;
 /// following number, so that a few early losses are not heavy.
 const HEAVY_LOSS: u64 = 10;
 const DELIVERED_MIN: u64 = 40_000;
-/// The path is overrun above this percentage, which is more than counts as random. That ends
-/// Startup, so it needs more evidence than a few bursts of loss give.
-const OVERRUN_LOSS: u64 = 50;
-const OVERRUN_DELIVERED_MIN: u64 = 250_000;
+/// The path is overrun once it has lost more than it has delivered. That is more than counts as
+/// random, and more than a short queue drops of a flight whose rate was overestimated. It ends
+/// Startup, so it takes this many bytes, which a few bursts of loss do not reach.
+///
+/// Test: `overflow_of_a_flight_does_not_end_startup_below_the_rate`.
+const OVERRUN_BYTES_MIN: u64 = 125_000;
 
 /// Measures flights, and derives the window and the pacing rate from them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -136,7 +138,8 @@ impl Capacity {
             false => percent(it.rate, SEARCH_GAIN),
         };
         // A token bucket lets a short flight pass at the rate of the line.
-        let bdp = |it: Estimate| bytes_in(rate(it), rs.lowest_rtt).min(it.bytes * GROWTH);
+        let bdp =
+            |it: Estimate| bytes_in(rate(it), rs.lowest_rtt).min(it.bytes.saturating_mul(GROWTH));
         cwnd.max(self.estimate.map_or(0, bdp).min(self.window_max))
     }
 
@@ -157,7 +160,7 @@ impl Capacity {
     }
 
     pub(super) fn on_lost(&mut self, size: u64) {
-        self.lost += size;
+        self.lost = self.lost.saturating_add(size);
     }
 
     /// Returns the pacing rate that the capacity allows, or 0 if it is unknown.
@@ -169,16 +172,16 @@ impl Capacity {
         })
     }
 
-    /// Returns whether Startup has lost a third of its packets, as it does behind a policer.
+    /// Returns whether Startup has lost half of its packets, as it does behind a policer.
     pub(in crate::congestion::bbr) fn is_overrun(&self) -> bool {
-        self.lost > percent(self.delivered.max(OVERRUN_DELIVERED_MIN), OVERRUN_LOSS)
+        self.lost > self.delivered.max(OVERRUN_BYTES_MIN)
     }
 
-    /// Like [`Capacity::is_overrun`], on less evidence.
+    /// Returns whether Startup has lost a third of its packets, on less evidence than an overrun needs.
     ///
     /// Test: `empty_token_bucket_is_not_overrun_twice`.
     pub(in crate::congestion::bbr) fn loses_a_third(&self) -> bool {
-        self.lost > percent(self.delivered.max(DELIVERED_MIN), OVERRUN_LOSS)
+        self.lost > self.delivered.max(DELIVERED_MIN) / 2
     }
 
     fn has_heavy_loss(&self) -> bool {

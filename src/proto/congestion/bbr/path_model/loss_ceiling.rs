@@ -21,7 +21,8 @@ const CEILING_MAX: f64 = 0.55;
 /// The margins cover the changing share of a flow that has its policer in common with others.
 const SURPLUS_PACKETS: f64 = 8.0;
 const SURPLUS_GAIN: f64 = 1.5;
-/// The limit ends when the loss falls below this fraction of the ceiling.
+/// The limit ends when the loss beyond the random loss falls below this fraction of what the ceiling
+/// allows.
 const END: f64 = 0.25;
 /// A round trip without loss raises the limit by this factor, which is faster than the mean follows.
 const RISE: f64 = 1.05;
@@ -55,9 +56,10 @@ impl LossCeiling {
         if round.tally.lost > 0.0 {
             self.rate_at_loss = delivered;
         }
+        let end = round.random_loss + (ceiling - round.random_loss) * END;
         self.limit = match self.limit {
             None => (!self.recent.is_within(ceiling)).then_some(limit),
-            Some(_) if self.recent.rate() < ceiling * END => None,
+            Some(_) if self.recent.rate() < end => None,
             Some(old) if round.tally.lost == 0.0 => Some(limit.max(whole(float(old) * RISE))),
             Some(_) => Some(limit),
         };

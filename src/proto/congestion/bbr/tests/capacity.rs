@@ -1,11 +1,11 @@
-//! Tests of how the Startup of `Congestion::Auto` follows the time that a flight takes.
+//! Tests of how Startup follows the time that a flight takes.
 
 use super::*;
 
 /// Acknowledges three flights, each at once and `delay` of its size after the minimum RTT. Returns
 /// the window after each.
 fn windows(setup: Setup, delay: fn(u64) -> Duration, alter: fn(&mut AckSample)) -> [u64; 3] {
-    let (mut bbr, mut now, mut delivered) = (Bbr::adaptive(setup), Time::ZERO, 0);
+    let (mut bbr, mut now, mut delivered) = (Bbr::new(setup), Time::ZERO, 0);
     [(); 3].map(|()| {
         bbr.on_sent(&Sent {
             now,
@@ -50,7 +50,7 @@ fn fast_growth_ends_below_the_bdp() {
 #[test]
 fn ack_delay_does_not_lower_the_capacity() {
     let pacing_rate = |delay: Duration| {
-        let mut bbr = Bbr::adaptive(Setup::new(1_200));
+        let mut bbr = Bbr::new(Setup::new(1_200));
         bbr.on_sent(&Sent::default());
         let rtt = 41 * MS + delay;
         let mut sample = ack(Time::ZERO + rtt, 0, 16_000, 300_000);
@@ -92,7 +92,6 @@ fn heavy_loss_an_unused_window_or_a_burst_limit_leave_only_doubling() {
 fn loss_of_a_policer_ends_startup_at_once_but_an_outage_does_not() {
     let state_after = |packets: u64, step: u64| {
         let mut flow = Flow::new(default_path());
-        flow.bbr = Bbr::adaptive(Setup::new(1_200));
         for number in 1..=packets {
             let lost = lost_packet(&flow, number * step, 400 * MTU, number * MTU);
             flow.bbr.on_lost(&lost);

@@ -15,7 +15,7 @@ fn a01_startup_exits_on_bandwidth_plateau() {
     assert!(max_bw.abs_diff(100 * MBIT) <= 2 * MBIT, "{max_bw}");
     assert_eq!(flow.lost, 0);
     let rounds = flow.bbr.rounds.round_count;
-    assert!((8..=13).contains(&rounds), "{rounds} rounds");
+    assert!((4..=6).contains(&rounds), "{rounds} rounds");
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn a02_startup_exits_on_loss_when_app_limited() {
     flow.app = App::Rate(30 * MBIT);
     flow.run(secs(1));
     assert_eq!(flow.bbr.state, State::Startup);
-    // Startup takes up to 10% without a queue for random loss.
+    // Startup allows for 10% without a queue, or for the loss of its earlier round trips.
     flow.path.loss_ppm = 300_000;
     flow.run_while(flow.now + secs(1), |flow| flow.bbr.state == State::Startup);
     // So little is in flight that the same ACK ends both Drain and Down.
@@ -50,10 +50,16 @@ fn a04_drain_exits_after_three_rounds() {
     let mut flow = Flow::new(default_path());
     flow.run_until(State::Drain, secs(2));
     let began = flow.bbr.drain_start_round;
-    flow.path.rate /= 4;
-    flow.run_while(flow.now + secs(5), |flow| flow.bbr.state == State::Drain);
-    assert_eq!(flow.bbr.state, State::ProbeBwDown);
-    assert!(flow.inflight > flow.bbr.inflight_at(flow.bbr.bw));
+    // Each ACK ends a round trip, and leaves the queue as long as it was.
+    for state in [State::Drain, State::Drain, State::Drain, State::ProbeBwDown] {
+        let prior = flow.delivered;
+        (flow.now, flow.delivered) = (flow.now + 40 * MS, prior + flow.path.bdp());
+        flow.bbr.on_ack(&AckSample {
+            inflight: flow.inflight,
+            ..ack(flow.now, prior, flow.delivered, flow.path.rate)
+        });
+        assert_eq!(flow.bbr.state, state);
+    }
     assert_eq!(flow.bbr.rounds.round_count, began + 4);
 }
 
@@ -116,7 +122,7 @@ fn a10_probe_rtt_halves_bytes_in_flight_for_200_ms() {
     let mut flow = flow_in(State::ProbeBwCruise, default_path());
     // Other flows keep a standing queue, so the RTT never returns to its minimum.
     flow.path.rtt = 45 * MS;
-    flow.run_until(State::ProbeRtt, secs(6));
+    flow.run_until(State::ProbeRtt, secs(7));
     let began = flow.now;
     flow.run(100 * MS);
     assert_eq!(flow.bbr.state.cwnd_gain(), 50);

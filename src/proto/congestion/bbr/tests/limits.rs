@@ -58,7 +58,7 @@ fn one_percent_random_loss_costs_little_goodput() {
 fn five_percent_random_loss_keeps_most_goodput() {
     for per_mille in cases([50, 20]) {
         let got = goodput(losing(default_path(), per_mille), Setup::new(1_200));
-        assert!(got >= 60, "{got} of 100 at {per_mille} per mille");
+        assert!(got >= 85, "{got} of 100 at {per_mille} per mille");
     }
 }
 
@@ -291,7 +291,6 @@ fn one_burst_of_loss_does_not_lower_the_rate_until_the_next_probe() {
 fn flow_leaves_headroom_while_a_short_queue_refills() {
     let inflight_after = |queue: Duration| {
         let mut flow = Flow::new(default_path());
-        flow.bbr = Bbr::adaptive(Setup::new(1_200));
         flow.run_until(State::ProbeBwCruise, secs(60));
         flow.bbr.long_term.inflight_longterm = flow.path.bdp() * 2;
         for rtt in [40 * MS + queue; 100] {
