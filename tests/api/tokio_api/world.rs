@@ -200,7 +200,9 @@ fn each_seed_can_run_twice_and_the_first_difference_is_named() {
     let panic = std::panic::catch_unwind(|| unsteady_runs(1)).unwrap_err();
     let text = panic.downcast_ref::<String>().unwrap();
     assert!(
-        text.contains("does not repeat") && text.matches("DATA").count() == 2,
+        ["does not repeat", "DATA", "the same, with other content"]
+            .iter()
+            .all(|it| text.contains(it)),
         "{text}"
     );
 }
