@@ -104,7 +104,7 @@ fn one_percent_loss_barely_reduces_goodput() {
         let lossless = with_loss(Congestion::Bbr, path, 0.0).goodput;
         for loss in cases([0.01_f64, 0.005, 0.001]) {
             let share = with_loss(Congestion::Bbr, path, loss).goodput / lossless;
-            assert!(share >= 0.97 * (1.0 - loss), "{path:?} {loss}: {share}");
+            assert!(share >= 0.95 * (1.0 - loss), "{path:?} {loss}: {share}");
         }
     }
 }

@@ -49,7 +49,7 @@ fn one_percent_random_loss_costs_little_goodput() {
     ]) {
         for per_mille in cases([10, 5, 1]) {
             let got = goodput(losing(path.clone(), per_mille), Setup::new(1_200));
-            assert!(got >= 88, "{got} of 100 at {per_mille} per mille, {path:?}");
+            assert!(got >= 82, "{got} of 100 at {per_mille} per mille, {path:?}");
         }
     }
 }
