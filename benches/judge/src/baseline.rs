@@ -46,7 +46,12 @@ impl Baseline {
         let promptness = scenario.rtt.div_duration_f64(scenario.rtt + score.delay);
         self.0.insert(
             format!("seed {}, {}", scenario.seed, scenario.label),
-            [score.goodput, score.neighbors, promptness, 1.0 - score.waste],
+            [
+                score.goodput,
+                score.neighbors,
+                promptness,
+                1.0 - score.waste,
+            ],
         );
     }
 

@@ -94,25 +94,25 @@ fn judge(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
 }
 
 fn print_summary(kind: Kind, scores: &[Score]) {
-        let values = |measure: fn(&Score) -> f64| scores.iter().map(measure);
-        let cells = [
-            (3, Summary::of_gain(values(|it| it.goodput))),
-            (2, Summary::of_gain(values(|it| it.fairness))),
-            (2, Summary::of_gain(values(|it| it.neighbors))),
-            (
-                0,
-                Summary::of_cost(values(|it| it.delay.as_secs_f64() * 1e3)),
-            ),
-            (1, Summary::of_cost(values(|it| it.waste * 100.0))),
-            (1, Summary::of_cost(values(|it| it.acks * 100.0))),
-        ];
-        let show = |(digits, Summary { mean, tenth, worst }): (usize, _)| {
-            format!("{mean:.digits$}, {tenth:.digits$}, {worst:.digits$}")
-        };
-        let times: Option<Vec<_>> = scores.iter().map(|it| it.time).collect();
-        let time = times.map(|it| show((2, Summary::of_cost(it.into_iter()))));
-        let (cells, time) = (cells.map(show).join(" | "), time.unwrap_or_default());
-        let failed: usize = scores.iter().map(|it| it.failed_connects).sum();
+    let values = |measure: fn(&Score) -> f64| scores.iter().map(measure);
+    let cells = [
+        (3, Summary::of_gain(values(|it| it.goodput))),
+        (2, Summary::of_gain(values(|it| it.fairness))),
+        (2, Summary::of_gain(values(|it| it.neighbors))),
+        (
+            0,
+            Summary::of_cost(values(|it| it.delay.as_secs_f64() * 1e3)),
+        ),
+        (1, Summary::of_cost(values(|it| it.waste * 100.0))),
+        (1, Summary::of_cost(values(|it| it.acks * 100.0))),
+    ];
+    let show = |(digits, Summary { mean, tenth, worst }): (usize, _)| {
+        format!("{mean:.digits$}, {tenth:.digits$}, {worst:.digits$}")
+    };
+    let times: Option<Vec<_>> = scores.iter().map(|it| it.time).collect();
+    let time = times.map(|it| show((2, Summary::of_cost(it.into_iter()))));
+    let (cells, time) = (cells.map(show).join(" | "), time.unwrap_or_default());
+    let failed: usize = scores.iter().map(|it| it.failed_connects).sum();
     println!("| {kind:?} | {cells} | {time} | {failed} |");
 }
 
