@@ -71,8 +71,6 @@ mod endpoint;
 mod futures;
 #[cfg(feature = "hyper")]
 mod hyper;
-#[cfg(all(test, feature = "hyper"))]
-mod hyper_tests;
 mod listener;
 mod lookup;
 mod options;
@@ -83,6 +81,8 @@ mod readiness;
 mod socket;
 mod split;
 mod stream;
+#[cfg(all(test, feature = "hyper"))]
+mod tests;
 #[cfg(feature = "hyper")]
 mod tls_check;
 #[cfg(feature = "tonic")]

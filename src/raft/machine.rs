@@ -1,6 +1,7 @@
 //! [`StateMachine`], the application's replicated type.
 
 pub(crate) mod audit;
+mod digest;
 mod encoded;
 pub(crate) mod schema;
 pub(crate) mod sessions;

@@ -24,7 +24,6 @@ mod programs;
 mod queue;
 mod random;
 mod recording;
-mod repeat;
 mod sockets;
 mod tcp;
 mod trace;
@@ -44,8 +43,8 @@ pub use bottleneck::{Bottleneck, BottleneckId, BottleneckStats, QueueMeter};
 pub use fault::{Corruption, EcnFault, Fate, Loss, Passing, Rejecter};
 pub use link::{Link, LinkStats, Reorder};
 pub use random::Rng;
-pub use repeat::twice;
 pub use tcp::TcpFault;
+pub use trace::repeat::twice;
 pub use trace::{Described, Trace};
 
 use host::{ConnectionSlot, Host, Process};
@@ -554,7 +553,7 @@ pub fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
     let first = seed(first);
     let seeds = first..first.saturating_add(count);
     let (once, repeated) = match from_env::<u8>("AQUEDUCT_REPEAT") {
-        Some(1..) if !repeat::is_active() => (None, Some(twice(seeds))),
+        Some(1..) if !trace::repeat::is_active() => (None, Some(twice(seeds))),
         _ => (Some(seeds), None),
     };
     once.into_iter()

@@ -1,13 +1,15 @@
 //! Records all datagrams as a running hash, and keeps the most recent ones for display.
 
+pub(super) mod repeat;
+
 use std::collections::VecDeque;
 use std::fmt;
 
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{self, Kind};
 
+use super::HostId;
 use super::random::{FNV_OFFSET_BASIS, fnv1a_extend};
-use super::{HostId, repeat};
 
 /// The number of bytes kept of each datagram, enough for the base header and most of an ACK block.
 const KEPT_BYTES: usize = 64;

@@ -8,7 +8,6 @@
 //! doubt*. Such a state answers nothing until a copy of the other member's has replaced it. If that
 //! copy still has another checksum, the two hosts only write equal values differently.
 
-mod digest;
 mod sampler;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,9 +18,9 @@ use aqueduct_rpc::msg::{Codec, Postcard};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use self::digest::Digest;
 pub use self::sampler::{Checked, Sample, Sampler};
 use super::Machine;
+pub use super::digest::Digest;
 
 /// How often a node checks a sample, stores its checksum, and asks for the other member's.
 pub const AUDIT_TICK: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 use bytes::Bytes;
 
 use super::StateMachine;
-use crate::machine::audit::Digest;
+use crate::machine::digest::Digest;
 use crate::machine::schema::Schema;
 
 /// An encoded response, or the reason why it has no readable encoding.

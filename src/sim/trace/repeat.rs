@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use super::trace::Record;
+use super::Record;
 
 thread_local! {
     static RUN: RefCell<Option<Run>> = const { RefCell::new(None) };
@@ -91,7 +91,7 @@ impl Run {
 }
 
 /// Returns whether the events of a new simulation are compared.
-pub(super) fn is_active() -> bool {
+pub(crate) fn is_active() -> bool {
     RUN.with_borrow(Option::is_some)
 }
 
