@@ -58,7 +58,7 @@ step_portable() {
 
 # No member of the workspace enables this feature, so `cargo test --workspace` leaves out its tests.
 step_hyper() {
-    timeout 900 cargo test "${unoptimized[@]}" -p aqueduct-net --features hyper --lib tokio::hyper:: |
+    timeout 900 cargo test "${unoptimized[@]}" -p aqueduct-net --features hyper --lib tokio::tests:: |
         tee target/ci/hyper.out
     grep -q '^test result: ok. [1-9]' target/ci/hyper.out || fail "no test ran"
     timeout 900 cargo test --locked --manifest-path examples/ecosystem/Cargo.toml --features sim --lib |
