@@ -12,7 +12,11 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let clock = || Time::ZERO;
     if let Ok(report) = Postcard.decode::<Report>(bytes) {
         let mut audit = Audit::open(1, vec![7], None, clock).expect("no record is valid");
-        audit.record(report.sent.unwrap_or((1, Postcard.decode(&[0]).expect("a digest"))));
+        audit.record(
+            report
+                .sent
+                .unwrap_or((1, Postcard.decode(&[0]).expect("a digest"))),
+        );
         audit.compare(2, &report);
     }
     let _ = Audit::open(1, vec![7], Some(bytes), clock).map(|mut it| it.unsaved(true));

@@ -81,7 +81,8 @@ mod readiness;
 mod socket;
 mod split;
 mod stream;
-#[cfg(all(test, feature = "hyper"))]
+#[cfg(test)]
+#[cfg(feature = "hyper")]
 mod tests;
 #[cfg(feature = "hyper")]
 mod tls_check;
