@@ -33,6 +33,18 @@ impl FormatTime for LogTime {
     }
 }
 
+/// A time and the name of a host.
+pub(super) type Stamp = (Time, String);
+
+pub(super) fn stamp() -> Stamp {
+    (NOW.get(), HOST.with_borrow(String::clone))
+}
+
+pub(super) fn set_stamp((now, host): Stamp) {
+    NOW.set(now);
+    HOST.set(host);
+}
+
 pub(super) fn set_time(now: Time) {
     NOW.set(now);
 }

@@ -5,7 +5,7 @@
 //! clock lags behind the world's. Whenever the world looks at the host, the clock catches up from one
 //! timer to the next, and each of their tasks runs at its own time.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -28,8 +28,18 @@ const LATENESS_DIVISOR: u64 = 50;
 const TICK: Duration = Duration::from_millis(1);
 
 thread_local! {
-    /// The last panic of this thread.
-    static PANIC: Cell<Option<String>> = const { Cell::new(None) };
+    /// The process whose code this thread runs.
+    static CURRENT: RefCell<Option<Arc<Threads>>> = const { RefCell::new(None) };
+}
+
+/// What a process shares with its threads of `spawn_blocking`, which end as soon as they are idle.
+#[derive(Default)]
+struct Threads {
+    count: AtomicUsize,
+    /// The time and the host at the start of the newest thread.
+    stamp: Mutex<log::Stamp>,
+    /// The last panic of the process.
+    panic: Mutex<Option<String>>,
 }
 
 /// How a process starts.
@@ -46,8 +56,7 @@ pub(super) struct Process {
     /// It is `None` only while it is dropped.
     runtime: Option<LocalRuntime>,
     clock: Clock,
-    /// The threads of `spawn_blocking`, which end as soon as they are idle.
-    threads: Arc<AtomicUsize>,
+    threads: Arc<Threads>,
     /// Whether blocking work has kept the clock from catching up.
     pub(super) is_behind: bool,
 }
@@ -68,7 +77,7 @@ struct Clock {
 impl Process {
     pub(super) fn start(now: Time, settings: &Settings) -> Self {
         record_panics();
-        let (mut builder, threads) = (Builder::new_current_thread(), Arc::<AtomicUsize>::default());
+        let (mut builder, threads) = (Builder::new_current_thread(), Arc::<Threads>::default());
         // See `run_ready_tasks`.
         builder.event_interval(1).global_queue_interval(1);
         builder.enable_time().start_paused(true);
@@ -79,10 +88,17 @@ impl Process {
         builder.rng_seed(tokio::runtime::RngSeed::from_bytes(
             &settings.seed.to_le_bytes(),
         ));
-        let (started, ended) = (threads.clone(), threads.clone());
+        let [spawned, started, ended] = [(); 3].map(|()| threads.clone());
         // Unlike `on_thread_start`, this is called before `spawn_blocking` returns.
-        builder.thread_name_fn(move || format!("blocking-{}", started.fetch_add(1, SeqCst)));
-        builder.on_thread_stop(move || _ = ended.fetch_sub(1, SeqCst));
+        builder.thread_name_fn(move || {
+            *spawned.stamp.lock().expect("no holder panics") = log::stamp();
+            format!("blocking-{}", spawned.count.fetch_add(1, SeqCst))
+        });
+        builder.on_thread_start(move || {
+            log::set_stamp(started.stamp.lock().expect("no holder panics").clone());
+            CURRENT.set(Some(started.clone()));
+        });
+        builder.on_thread_stop(move || _ = ended.count.fetch_sub(1, SeqCst));
         builder.thread_keep_alive(Duration::ZERO);
         let on_unpark = Arc::<Mutex<Option<Waker>>>::default();
         let waiting = on_unpark.clone();
@@ -137,7 +153,7 @@ impl Process {
         let ran = self.block_on(async |clock| {
             let mut end = pin!(sleep_until(clock.instant(last_tick)));
             let mut has_run = was_behind && clock.run_ready_tasks(clock.now).await;
-            while clock.now < last_tick && threads.load(SeqCst) == 0 {
+            while clock.now < last_tick && threads.count.load(SeqCst) == 0 {
                 let next = clock.next_stop(end.as_mut(), last_tick).await;
                 has_run |= clock.run_ready_tasks(next).await;
             }
@@ -181,8 +197,17 @@ impl Process {
         !self.clock.is_spinning && self.runtime().metrics().global_queue_depth() > 0
     }
 
+    /// Returns whether blocking work has panicked. The next run reports that.
+    pub(super) fn has_panicked(&self) -> bool {
+        self.threads
+            .panic
+            .lock()
+            .expect("no holder panics")
+            .is_some()
+    }
+
     pub(super) fn has_blocking_work(&self) -> bool {
-        self.threads.load(SeqCst) > 0
+        self.threads.count.load(SeqCst) > 0
     }
 
     /// Returns the least [`Settings::zero`] with which a later process's clock does not go back.
@@ -192,9 +217,15 @@ impl Process {
 
     fn block_on(&mut self, run: impl AsyncFnOnce(&mut Clock) -> bool) -> Result<bool, String> {
         let runtime = self.runtime.as_ref().expect("the process is not dropped");
-        PANIC.take();
+        CURRENT.set(Some(self.threads.clone()));
         let has_run = runtime.block_on(run(&mut self.clock));
-        PANIC.take().map_or(Ok(has_run), Err)
+        CURRENT.set(None);
+        self.threads
+            .panic
+            .lock()
+            .expect("no holder panics")
+            .take()
+            .map_or(Ok(has_run), Err)
     }
 
     fn runtime(&self) -> &LocalRuntime {
@@ -299,7 +330,9 @@ fn record_panics() {
     HOOK.call_once(|| {
         let previous = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            let _ = PANIC.try_with(|it| it.set(Some(panic.to_string())));
+            if let Ok(Some(process)) = CURRENT.try_with(|it| it.borrow().clone()) {
+                *process.panic.lock().expect("no holder panics") = Some(panic.to_string());
+            }
             previous(panic);
         }));
     });

@@ -256,7 +256,8 @@ impl World {
             // A thread wakes its task before it ends, so check in the opposite order.
             let is_blocked = process.has_blocking_work();
             blocked = blocked.or(is_blocked.then_some(id));
-            if process.has_woken_task() || (process.is_behind && !is_blocked) {
+            let has_news = process.has_woken_task() || process.has_panicked();
+            if has_news || (process.is_behind && !is_blocked) {
                 waiting.woken.insert(id);
             }
         }

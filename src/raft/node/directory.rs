@@ -143,7 +143,15 @@ pub(super) async fn check_replay(
             index,
             is_with_leader: false,
         }),
-        _ => store.save_audit(true).await.map_err(NodeError::failed),
+        _ => {
+            if let Some(index) = store.doubt() {
+                tracing::warn!(
+                    index,
+                    "the replay gave another state, so this node takes the leader's"
+                );
+            }
+            store.save_audit(true).await.map_err(NodeError::failed)
+        }
     }
 }
 

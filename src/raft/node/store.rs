@@ -102,6 +102,7 @@ impl Store {
         if self
             .stage
             .send_if_modified(|it| std::mem::replace(it, stage) != stage)
+            && stage.version() > 0
         {
             tracing::info!(version = stage.version(), "the state is upgraded");
         }

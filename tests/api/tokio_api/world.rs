@@ -282,6 +282,17 @@ fn the_panic_of_a_detached_task_fails_the_run() {
 }
 
 #[test]
+#[should_panic(expected = "seed 5: at 1.000000s, a task of host \"server\" panicked")]
+fn the_panic_of_detached_blocking_work_fails_the_run() {
+    let (mut world, _, server) = two_hosts(5, Link::new());
+    world.start(server, async || {
+        sleep(SECOND).await;
+        tokio::task::spawn_blocking(|| panic!("as planned"));
+    });
+    world.run_for(2 * SECOND);
+}
+
+#[test]
 #[should_panic(expected = "its program has failed")]
 fn the_error_of_a_program_fails_the_run() {
     let (mut world, _, server) = two_hosts(seed(1), Link::new());

@@ -177,11 +177,18 @@ fn a_log_line_shows_its_host_and_the_virtual_time() {
         world.block_on(server, async {
             sleep(90 * SECOND).await;
             tracing::info!("awake");
+            let log = tracing::dispatcher::get_default(Clone::clone);
+            let work =
+                move || tracing::dispatcher::with_default(&log, || tracing::info!("working"));
+            tokio::task::spawn_blocking(work).await.unwrap();
         });
     });
     let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
-    assert!(
-        text.starts_with("90.001000s server ") && text.ends_with("awake\n"),
-        "{text}"
-    );
+    assert_eq!(text.lines().count(), 2, "{text}");
+    for (line, message) in text.lines().zip(["awake", "working"]) {
+        assert!(
+            line.starts_with("90.001000s server ") && line.ends_with(message),
+            "{text}"
+        );
+    }
 }
