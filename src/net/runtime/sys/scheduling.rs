@@ -8,7 +8,7 @@ use rustix::process::{getpid, getpriority_process, setpriority_process};
 use rustix::thread::{CpuSet, gettid, sched_getaffinity, sched_setaffinity};
 use thread_priority::{
     NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy,
-    set_thread_priority_and_policy, thread_native_id,
+    set_thread_priority_and_policy, thread_native_id, thread_schedule_policy,
 };
 
 /// Resets the calling thread's CPUs, policy and nice value, as far as it has the privilege.
@@ -17,9 +17,10 @@ pub(super) fn reset() {
         return;
     };
     let _ = add_cpus();
-    if has_normal_policy("self") == Some(true) && has_normal_policy("thread-self") == Some(false) {
+    let normal = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Other);
+    // In this order, an ordinary thread opens no file, which could take the last free descriptor.
+    if thread_schedule_policy().is_ok_and(|it| it != normal) && is_main_normal() == Some(true) {
         // The call also sets a nice value. The lowest one either fails or can be raised again.
-        let normal = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Other);
         let _ = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Max, normal);
     }
     if getpriority_process(Some(gettid())) != Ok(nice) {
@@ -41,9 +42,9 @@ fn add_cpus() -> rustix::io::Result<()> {
     }
 }
 
-/// Returns whether the task in this directory of `/proc` has the policy `SCHED_OTHER`.
-fn has_normal_policy(task: &str) -> Option<bool> {
-    let stat = std::fs::read_to_string(format!("/proc/{task}/stat")).ok()?;
+/// Returns whether the main thread has the policy `SCHED_OTHER`.
+fn is_main_normal() -> Option<bool> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     // The policy is field 41, and the name is field 2 (proc_pid_stat(5)).
     Some(stat.rsplit_once(") ")?.1.split(' ').nth(41 - 3)? == "0")
 }
