@@ -282,7 +282,7 @@ fn the_panic_of_a_detached_task_fails_the_run() {
 }
 
 #[test]
-#[should_panic(expected = "seed 5: at 1.000000s, a task of host \"server\" panicked")]
+#[should_panic(expected = "seed 5: at 1.001000s, a task of host \"server\" panicked")]
 fn the_panic_of_detached_blocking_work_fails_the_run() {
     let (mut world, _, server) = two_hosts(5, Link::new());
     world.start(server, async || {
