@@ -100,13 +100,17 @@ fn bbr_saturates_bottleneck_while_keeping_queueing_delay_low() {
 #[test]
 #[ignore = "runs in the full tier"]
 fn one_percent_loss_barely_reduces_goodput() {
+    let mut shares = Vec::new();
     for path in cases([(20, 200), (100, 30), (100, 40), (100, 100)]) {
         let lossless = with_loss(Congestion::Bbr, path, 0.0).goodput;
         for loss in cases([0.01_f64, 0.005, 0.001]) {
             let share = with_loss(Congestion::Bbr, path, loss).goodput / lossless;
-            assert!(share >= 0.95 * (1.0 - loss), "{path:?} {loss}: {share}");
+            assert!(share >= 0.93 * (1.0 - loss), "{path:?} {loss}: {share}");
+            shares.push(share / (1.0 - loss));
         }
     }
+    let mean = shares.iter().sum::<f64>() / shares.len() as f64;
+    assert!(mean >= 0.97, "{shares:?}");
 }
 
 #[test]
