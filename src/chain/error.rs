@@ -86,8 +86,6 @@ pub enum NodeError {
     OtherState {
         /// The write after which the states differ. The cause may be an earlier one.
         index: u64,
-        /// It is false, because a replica whose state differs from the head's keeps running.
-        is_with_head: bool,
         /// The value for [`NodeConfig::accept_loss`](crate::NodeConfig::accept_loss) with which the
         /// replica starts.
         loss: Loss,

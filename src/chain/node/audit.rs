@@ -51,11 +51,7 @@ pub(super) async fn check_replay<S: StateMachine>(
     if let Some(index) = replica.wrong_replay() {
         let loss = Loss::of(&(config.id, storage.stamp().chain, index));
         if config.accept_loss != Some(loss) {
-            return Err(NodeError::OtherState {
-                index,
-                is_with_head: false,
-                loss,
-            });
+            return Err(NodeError::OtherState { index, loss });
         }
     }
     let unsaved = replica.audit_mut().and_then(|it| it.unsaved(true));

@@ -139,10 +139,9 @@ pub(super) async fn check_replay(
         .await
         .map_err(NodeError::failed)?
     {
-        Some(index) if config.accept_other_state != Some(index) => Err(NodeError::OtherState {
-            index,
-            is_with_leader: false,
-        }),
+        Some(index) if config.accept_other_state != Some(index) => {
+            Err(NodeError::OtherState { index })
+        }
         _ => {
             if let Some(index) = store.doubt() {
                 tracing::warn!(

@@ -106,8 +106,6 @@ pub enum NodeError {
     OtherState {
         /// The entry after which the states differ. The cause may be an earlier one.
         index: u64,
-        /// It is false, because a node whose state differs from the leader's keeps running.
-        is_with_leader: bool,
     },
 }
 
