@@ -170,6 +170,22 @@ fn each_control_changes_a_run_at_either_end_and_on_any_port() {
     assert!(missed.is_empty(), "{missed:#?}");
 }
 
+/// This control applies only to later connections, so it must come before the program.
+#[test]
+fn disabled_failover_changes_how_a_client_gets_through_an_outage() {
+    let control = Control {
+        beside: outage,
+        ..control("disable_failover", |sim, host, _| {
+            sim.disable_failover(host)
+        })
+    };
+    for place in [(0, 4_000), (0, 7_000)] {
+        let [usual, disabled] =
+            [NOTHING, control.act].map(|it| run(control, place, it, NOTHING)[0]);
+        assert_ne!(usual.unwrap(), disabled.unwrap(), "{place:?}");
+    }
+}
+
 #[test]
 fn a_moved_server_and_a_balancer_are_reached_on_any_port() {
     for port in [4_000, 7_000] {
