@@ -30,13 +30,14 @@
 //! another host wakes through a shared channel runs before the timers that are still unnoticed.
 //!
 //! `tokio::time::Instant` never goes back on a host, also across a restart. Between hosts it agrees to within
-//! a millisecond, and one more for each restart at the very time that a task has run. It is unrelated to `std::time::Instant`, so do not convert one into the other.
+//! a millisecond, and one more for each restart at the very time that a task has run. It is unrelated to
+//! `std::time::Instant`, so do not convert one into the other.
 //!
 //! Computing takes no time, except that a host whose tasks never wait gets 1,024 polls for each millisecond.
-//! As on tokio's paused clock, a sleep of zero at a whole millisecond does not wait.
+//! As on tokio's paused clock, a sleep of zero at a whole millisecond does not wait, so a loop of those is slow to simulate.
 //!
-//! Time stands still while `spawn_blocking` or `tokio::fs` works. The run fails if that lasts for about a minute of
-//! real time, so give a worker that waits for jobs a thread of its own. Time does not wait for such a thread.
+//! Virtual time does not advance while `spawn_blocking` or `tokio::fs` works. The run fails if that lasts for about
+//! a minute of real time, so give a worker that waits for jobs a thread of its own. Time does not wait for such a thread.
 //!
 //! # What a seed does not control
 //!

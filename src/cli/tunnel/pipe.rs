@@ -320,6 +320,7 @@ impl Socket for Stream {
         unless_failed(self).and_then(|()| self.blocking().shutdown(Shutdown::Write))
     }
 
+    /// The error of [`unless_failed`] is a bare kind, and has taken no report from the stream.
     fn may_be_only_report(error: &io::Error) -> bool {
         error.get_ref().is_some()
     }
