@@ -607,6 +607,36 @@ fn second_reader_is_served_when_the_holder_of_the_socket_leaves() {
     }
 }
 
+/// The data that ends the read does not wake the other thread, which then needs the event loop.
+#[test]
+fn waiter_for_delivery_is_served_when_the_holder_of_the_socket_leaves() {
+    explore_unbounded(|| {
+        let pause = || sleep(Duration::from_micros(50));
+        let (mut client, mut server) = leased_pair(12);
+        let mut reading = client.try_clone().expect("a handle");
+        client.write_all(b"w").expect("open");
+        let reader = spawn(move || receive(&mut reading, b"acknowledged z"));
+        pause();
+        server.write_all(b"acknowledged ").expect("open");
+        pause();
+        // This thread drives the event loop, so that the waiter sleeps until it is woken.
+        let nowhere = "127.0.0.1:9".parse().expect("an address");
+        let driver = spawn(move || Stream::connect_timeout(&nowhere, SOON).is_err());
+        pause();
+        let waiter = spawn(move || client.wait_delivered(Delivered::Read, SOON));
+        pause();
+        server.write_all(b"z").expect("open");
+        reader.join();
+        pause();
+        without_timers(|| {
+            server.abort(300);
+            let error = waiter.join().expect_err("nothing was read");
+            assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+        });
+        assert!(driver.join());
+    });
+}
+
 #[test]
 fn shutdown_or_abort_wakes_a_thread_on_its_own_socket() {
     for is_aborted in [false, true] {
