@@ -8,6 +8,7 @@ use std::{fs, io, thread};
 
 use aqueduct::{Delivered, Endpoint, Listener, Stream};
 use aqueduct_testkit::relay::{Impairments, Relay};
+use aqueduct_testkit::skip;
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, loopbacks};
 use socket2::{Domain, Socket, Type};
 
@@ -285,5 +286,95 @@ fn blocked_thread_continues_after_a_failover() {
             eventually("a failover", || streams[0].info().failovers > 0);
         });
         until_dedicated(&streams, port);
+    });
+}
+
+#[test]
+fn port_is_bound_again_while_and_right_after_its_streams_are_busy() {
+    isolated(|| {
+        for (first, second) in [(1, 1), (3, 3), (1, 3)] {
+            let (old, port) = listener("127.0.0.1:0", first);
+            let at = format!("127.0.0.1:{port}");
+            let connect = |listener| served(listener, Stream::connect(&at));
+            let streams = [(); 2].map(|()| connect(&old));
+            until_dedicated(&streams, port);
+            let new = while_busy(&streams, || {
+                drop(old);
+                let (new, _) = listener(&at, second);
+                (0..6).for_each(|_| requests(&served(&new, Stream::connect(&at)), 50));
+                new
+            });
+            streams.iter().for_each(|stream| requests(stream, 50));
+            assert!(streams.iter().all(|it| it.info().failovers == 0));
+            drop((streams, new));
+            requests(&served(&listener(&at, first).0, Stream::connect(&at)), 50);
+        }
+    });
+}
+
+/// The kernel lets only the port's owner bind it again.
+#[test]
+fn server_that_has_dropped_its_privileges_serves_busy_streams() {
+    isolated(|| {
+        if !rustix::process::geteuid().is_root() {
+            return skip("only root can change its user");
+        }
+        let (listener, port) = listener("127.0.0.1:0", 1);
+        let nobody = rustix::process::Uid::from_raw(65_534);
+        rustix::thread::set_thread_uid(nobody).expect("root");
+        let streams = [(); 2].map(|()| served(&listener, Stream::connect(("127.0.0.1", port))));
+        streams.iter().for_each(|stream| requests(stream, 300));
+        assert!(dedicated(port).is_empty());
+        requests(&served(&listener, Stream::connect(("127.0.0.1", port))), 1);
+    });
+}
+
+#[test]
+fn reader_and_writer_share_a_leased_socket_under_loss() {
+    const LEN: usize = 3_000_000;
+    isolated(|| {
+        let impairments = Impairments {
+            loss: 0.02,
+            reorder: 0.05,
+            seed: 5,
+            ..Impairments::default()
+        };
+        println!("{impairments:?}");
+        let (listener, port) = listener("127.0.0.1:0", 1);
+        let relay = Relay::start(([127, 0, 0, 1], port).into(), impairments);
+        let pair = leased_pair(&listener, Stream::connect(relay.local_addr()));
+        thread::scope(|scope| {
+            for (seed, mut stream) in (0..).zip(&pair) {
+                stream.set_read_timeout(Some(TIMEOUT)).expect("valid");
+                scope.spawn(move || stream.write_all(&bytes(seed, LEN)).expect("open"));
+                scope.spawn(move || {
+                    let mut got = vec![0; LEN];
+                    stream.read_exact(&mut got).expect("all data");
+                    assert_bytes(1 - seed, &got);
+                });
+            }
+        });
+    });
+}
+
+#[test]
+fn leased_streams_continue_on_tokio() {
+    isolated(|| {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+        let (listener, port) = listener("127.0.0.1:0", 1);
+        let pair = leased_pair(&listener, Stream::connect(("127.0.0.1", port)));
+        let exchange = async {
+            let convert = |stream| aqueduct::tokio::Stream::from_std(stream).expect("a runtime");
+            let mut pair = pair.map(convert);
+            for number in 0..100 {
+                pair[0].write_u32(number).await.expect("open");
+                assert_eq!(pair[1].read_u32().await.expect("open"), number);
+                pair.reverse();
+            }
+        };
+        let runtime = tokio::runtime::Runtime::new().expect("threads");
+        let exchanged = runtime.block_on(async { tokio::time::timeout(TIMEOUT, exchange).await });
+        exchanged.expect("the event loop receives");
     });
 }
