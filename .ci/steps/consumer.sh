@@ -54,16 +54,15 @@ step_feature_pairs() {
 # Compiles, but does not link or run, for other systems.
 step_other_targets() {
     local target
-    local targets=(x86_64-pc-windows-msvc aarch64-apple-darwin aarch64-linux-android
-        armv7-linux-androideabi)
-    rustup target add "${targets[@]}" wasm32-unknown-unknown
     path_consumer
-    for target in "${targets[@]}"; do
-        CARGO_BUILD_TARGET=$target check_features runtime
-        CARGO_BUILD_TARGET=$target check_features trace rpc futures mio sim
+    for target in x86_64-pc-windows-msvc aarch64-apple-darwin aarch64-linux-android; do
+        cross $target
+        check_features runtime
+        check_features trace rpc futures mio sim
         echo "= $target"
     done
-    CARGO_BUILD_TARGET=wasm32-unknown-unknown check_features
+    cross wasm32-unknown-unknown
+    check_features
     echo "= wasm32-unknown-unknown, without the runtime"
 }
 

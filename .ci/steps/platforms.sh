@@ -1,9 +1,14 @@
 # Runs the tests on other platforms. A test is left out only with its reason.
 
-# cross TARGET [C_COMPILER [RUNNER]]: makes cargo build and run for a target.
+# cross TARGET [C_COMPILER [RUNNER]]: makes cargo build and run for a target. If rustup does not have
+# its standard library, cargo builds that from source.
 cross() {
     local name=${1//-/_}
-    rustup target add "$1"
+    unset RUSTC_BOOTSTRAP CARGO_UNSTABLE_BUILD_STD
+    if ! rustup target add "$1"; then
+        rustup component add rust-src
+        export RUSTC_BOOTSTRAP=1 CARGO_UNSTABLE_BUILD_STD=std,panic_unwind
+    fi
     export CARGO_BUILD_TARGET=$1 CARGO_INCREMENTAL=0
     [ -z "${2-}" ] || export "CC_$name=$2" "CARGO_TARGET_${name^^}_LINKER=$2"
     [ -z "${3-}" ] || export "CARGO_TARGET_${name^^}_RUNNER=$3"
@@ -14,7 +19,8 @@ with_native() {
     need_apt ip iproute2
     need_apt nft nftables
     need_apt socat socat
-    env -u CARGO_BUILD_TARGET -u CARGO_INCREMENTAL cargo build -p aqueduct-cli
+    env -u CARGO_BUILD_TARGET -u RUSTC_BOOTSTRAP -u CARGO_UNSTABLE_BUILD_STD \
+        cargo build --workspace --bin aqueduct --examples
     timeout -k 5 600 tests/shell/cli_platform.sh target/debug/aqueduct "$@" | sed 's/^/= /'
 }
 
@@ -68,21 +74,57 @@ step_windows() {
     with_native $wine "$root/target/$CARGO_BUILD_TARGET/debug/aqueduct.exe"
 }
 
-# Only compiles. Without Apple's SDK, ring's C code gets clang's own headers.
-step_macos() {
+# cross_without_sdk TARGET: lets cargo compile for a target, but not link. ring's C code gets clang's
+# own headers, and an empty one in place of Apple's.
+cross_without_sdk() {
     need_apt clang clang
-    cross aarch64-apple-darwin clang
-    mkdir -p "$tools/macos"
-    [ -e "$tools/macos/TargetConditionals.h" ] ||
-        echo '#define TARGET_OS_OSX 1' >"$tools/macos/TargetConditionals.h"
-    CFLAGS_aarch64_apple_darwin="-nostdlibinc -DRING_CORE_NOSTDLIBINC -I$tools/macos" \
-        cargo check --workspace --tests --examples
+    cross "$1" clang
+    mkdir -p "$tools/no-sdk"
+    [ -e "$tools/no-sdk/TargetConditionals.h" ] || touch "$tools/no-sdk/TargetConditionals.h"
+    export "CFLAGS_${1//-/_}=--target=$1 -nostdlibinc -DRING_CORE_NOSTDLIBINC -I$tools/no-sdk"
+    export SDKROOT=$tools/no-sdk
+}
+
+step_macos() {
+    cross_without_sdk aarch64-apple-darwin
+    cargo check --workspace --tests --examples
+}
+
+step_phones() {
+    local target
+    path_consumer
+    for target in aarch64-linux-android armv7-linux-androideabi aarch64-apple-ios; do
+        cross_without_sdk $target
+        check_features secure trace rpc futures mio sim
+        echo "= $target"
+    done
 }
 
 cross_musl() {
     cross i686-unknown-linux-musl gcc
     export CFLAGS_i686_unknown_linux_musl='-ffreestanding -fno-stack-protector -DRING_CORE_NOSTDLIBINC'
+    if [ -v CARGO_UNSTABLE_BUILD_STD ]; then
+        need_musl_libraries
+        export CARGO_TARGET_I686_UNKNOWN_LINUX_MUSL_RUSTFLAGS="-L$tools/musl/lib -Clink-self-contained=yes"
+    fi
 }
+
+# Takes the C libraries that rustup would supply from Debian's packages for i386.
+need_musl_libraries() (
+    local apt=(apt-get -o APT::Architecture=i386 -o APT::Architectures=i386 -o Dir::Cache="$tools/musl"
+        -o Dir::State::Lists="$tools/musl/lists" -o Dir::State::Status=/dev/null) package
+    [ ! -e "$tools/musl/installed" ] || return 0
+    mkdir -p "$tools"/musl/{lib,lists/partial}
+    cd "$tools/musl"
+    "${apt[@]}" update
+    "${apt[@]}" download musl-dev libgcc-12-dev libunwind-14-dev
+    for package in *.deb; do dpkg-deb --extract "$package" root; done
+    find root -type f \( -name '*crt*.o' -o -name libc.a -o -name libunwind.a \) -exec cp {} lib \;
+    # Debian builds libunwind for glibc, and it calls this only to log.
+    gcc -m32 -c -o stub.o -xc - <<<'int __fprintf_chk(void *file, int flag, const char *format, ...) { return 0; }'
+    ar r lib/libunwind.a stub.o
+    touch installed
+)
 
 step_musl() {
     cross_musl
@@ -142,15 +184,12 @@ step_gvisor() {
         do "$tests" platforms:: | cat
 }
 
-# The command without the stores: compiled for MIPS, which has no 64-bit atomics and no target in
-# rustup, and built as a small static program.
+# The command without the stores: compiled for MIPS, which has no 64-bit atomics, and built as a
+# small static program.
 step_routers() {
     local start program=$root/target/i686-unknown-linux-musl/small/aqueduct
-    need_apt clang clang
-    rustup component add rust-src
-    CC_mipsel_unknown_linux_musl='clang -nostdlibinc -DRING_CORE_NOSTDLIBINC' RUSTC_BOOTSTRAP=1 \
-        cargo check -Zbuild-std=std,panic_unwind --target mipsel-unknown-linux-musl \
-        --target-dir target/mips -p aqueduct-cli --no-default-features --features aqueduct/rpc,aqueduct/mio
+    cross_without_sdk mipsel-unknown-linux-musl
+    cargo check -p aqueduct-cli --no-default-features --features aqueduct/rpc,aqueduct/mio
     cross_musl
     start=$SECONDS
     cargo build --profile small -p aqueduct-cli --no-default-features
