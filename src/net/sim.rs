@@ -29,15 +29,16 @@
 //! had been waiting. After a sleep of a round duration, such as 250 ms or 5 s, it is on time. A task that
 //! another host wakes through a shared channel runs before the timers that are still unnoticed.
 //!
-//! `tokio::time::Instant` never goes back on a host, also across a restart. Between hosts it agrees to within
-//! a millisecond, and one more for each restart at the very time that a task has run. It is unrelated to
-//! `std::time::Instant`, so do not convert one into the other.
+//! `tokio::time::Instant` begins at the system's time, and never goes back on a host. Between hosts it agrees
+//! to within a millisecond, and one more for each restart at the very time that a task has run. But no clock
+//! begins before the system's, so a host is ahead if you restart or add it while the run is slower than real time.
 //!
 //! Computing takes no time, except that a host whose tasks never wait gets 1,024 polls for each millisecond.
 //! As on tokio's paused clock, a sleep of zero at a whole millisecond does not wait, so a loop of those is slow to simulate.
 //!
-//! Virtual time does not advance while `spawn_blocking` or `tokio::fs` works. The run fails if that lasts for about
-//! a minute of real time, so give a worker that waits for jobs a thread of its own. Time does not wait for such a thread.
+//! Virtual time waits while `spawn_blocking` or `tokio::fs` works, for [a second of real time](World::set_blocking_wait).
+//! After that it ignores that host's blocking work, as it ignores other threads. While such work lasts, the
+//! host's timers can be late by those 2%, and fire together.
 //!
 //! # What a seed does not control
 //!
@@ -59,7 +60,7 @@
 //! * The addresses of a connect are tried in sequence.
 //! * There is no `Endpoint`, `Socket` or monitor, and no conversion to blocking types. The adapters for
 //!   axum, hyper and tonic have the same names and features.
-//! * A task may wait for a signal on the first 64 hosts that run one. The world sends none.
+//! * A task may wait for a signal on the first 16 hosts that run one. The world sends none.
 
 mod addresses;
 mod listener;

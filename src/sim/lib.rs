@@ -291,20 +291,7 @@ impl Sim {
     /// Moves a host to a new port, like a NAT rebinding. Datagrams to the old port are lost.
     ///
     /// The listeners of a tokio program keep their ports, as if the NAT forwarded them.
-    ///
-    /// # Panics
-    /// If such a program only listens, so that nothing would change.
     pub fn rebind(&mut self, host: HostId) {
-        let listens = self
-            .endpoints(host)
-            .iter()
-            .any(|it| self.hosts[it.0].listener.is_some());
-        let state = &self.hosts[host.0];
-        assert!(
-            !(state.runs_program() && listens && state.mappings == 0),
-            "a rebinding moves only outgoing connections, and host {:?} has had none",
-            state.name
-        );
         let state = &mut self.hosts[host.0];
         state.rebinds += 1;
         let mut address = state.address;
@@ -376,14 +363,11 @@ impl Sim {
     }
 
     /// Delivers a datagram immediately. `to` is the receiving host, and `from` is the source
-    /// address.
-    ///
-    /// # Panics
-    /// If the host runs a tokio program, unless that has only one socket, a listener. Use
-    /// [`Fate::Inject`] then.
+    /// address. Each listener of a tokio program gets a copy.
     pub fn inject(&mut self, from: SocketAddr, to: HostId, datagram: &[u8]) {
-        let to = self.only_socket(to);
-        self.arrive(to, (from, self.address(to)), None, &mut datagram.to_vec());
+        for to in self.listeners(to) {
+            self.inject_at(from, to, self.address(to), datagram);
+        }
     }
 
     /// Like [`Sim::inject`], for the socket of an outgoing connection that has the address `at`.

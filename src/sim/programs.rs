@@ -34,6 +34,12 @@ impl Sim {
         &self.hosts[host.0].name
     }
 
+    /// Returns how many hosts have been added.
+    pub fn host_count(&self) -> usize {
+        let further_ports = self.hosts.iter().map(|it| it.other_ports.len());
+        self.hosts.len() - further_ports.sum::<usize>()
+    }
+
     /// Returns the first host with this name.
     pub fn host_named(&self, name: &str) -> Option<HostId> {
         self.hosts.iter().position(|it| it.name == name).map(HostId)
@@ -123,18 +129,12 @@ impl Sim {
         }
     }
 
-    /// Returns the endpoint that a datagram for this host can only be meant for.
-    pub(super) fn only_socket(&self, host: HostId) -> HostId {
-        let (state, mut listeners) = (&self.hosts[host.0], self.endpoints(host));
+    /// Returns a host's endpoints that listen, or else its first one.
+    pub(super) fn listeners(&self, host: HostId) -> Vec<HostId> {
+        let mut listeners = self.endpoints(host);
         listeners.retain(|it| self.hosts[it.0].listener.is_some());
-        match listeners[..] {
-            _ if !state.runs_program() => host,
-            [listener] if state.mappings == 0 => listener,
-            _ => panic!(
-                "host {:?} has no single socket to inject into; use `Fate::Inject`",
-                state.name
-            ),
-        }
+        listeners.extend(listeners.is_empty().then_some(host));
+        listeners
     }
 
     fn add_endpoint(&mut self, owner: HostId, address: SocketAddr) -> HostId {

@@ -7,6 +7,7 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::io;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Once};
@@ -44,9 +45,7 @@ struct Threads {
 
 /// How a process starts.
 pub(super) struct Settings {
-    /// What its clock reads at the world's time zero, unless that is between two of its ticks.
-    pub(super) zero: Instant,
-    /// Whether it has tokio's I/O driver, which signals need.
+    /// Whether it asks for tokio's I/O driver, which signals need.
     pub(super) has_io: bool,
     #[cfg_attr(not(tokio_unstable), expect(dead_code, reason = "tokio takes no seed"))]
     pub(super) seed: u64,
@@ -59,6 +58,8 @@ pub(super) struct Process {
     threads: Arc<Threads>,
     /// Whether blocking work has kept the clock from catching up.
     pub(super) is_behind: bool,
+    /// Whether time waits for its blocking work.
+    pub(super) awaits_threads: bool,
 }
 
 struct Clock {
@@ -75,7 +76,21 @@ struct Clock {
 }
 
 impl Process {
-    pub(super) fn start(now: Time, settings: &Settings) -> Self {
+    /// Creates a process whose clock shows the system's time, at the world's time zero.
+    pub(super) fn new(settings: &Settings) -> Self {
+        // Other tests of the same program may have used up the file descriptors.
+        let has_io = false;
+        Process::build(settings)
+            .or_else(|_| {
+                Process::build(&Settings {
+                    has_io,
+                    ..*settings
+                })
+            })
+            .unwrap_or_else(|it| panic!("cannot start a simulated host: {it}"))
+    }
+
+    fn build(settings: &Settings) -> io::Result<Self> {
         record_panics();
         let (mut builder, threads) = (Builder::new_current_thread(), Arc::<Threads>::default());
         // See `run_ready_tasks`.
@@ -106,28 +121,32 @@ impl Process {
             let waker = waiting.lock().ok().and_then(|mut it| it.take());
             waker.into_iter().for_each(Waker::wake);
         });
-        let runtime = builder.build_local(LocalOptions::default());
-        let runtime = runtime.unwrap_or_else(|it| panic!("cannot start a simulated host: {it}"));
-        let zero = runtime.block_on(async {
-            let built = Instant::now();
-            let ticks = (settings.zero - built).as_nanos().div_ceil(TICK.as_nanos());
-            let lead = Duration::from_millis(ticks as u64);
-            tokio::time::advance(lead + (now - Time::ZERO)).await;
-            built + lead
-        });
+        let runtime = builder.build_local(LocalOptions::default())?;
         let clock = Clock {
-            zero,
-            now,
-            idle_since: tick_from(now),
+            zero: runtime.block_on(async { Instant::now() }),
+            now: Time::ZERO,
+            idle_since: Time::ZERO,
             is_spinning: false,
             on_unpark,
         };
-        Process {
+        Ok(Process {
             runtime: Some(runtime),
             clock,
             threads,
             is_behind: false,
-        }
+            awaits_threads: true,
+        })
+    }
+
+    /// Sets the clock to its first tick from `zero`, plus the world's time. It stays ahead of that if it
+    /// would have to go back. No task runs.
+    pub(super) fn set_clock(&mut self, zero: Instant, now: Time) {
+        let (clock, since_zero) = (&mut self.clock, tick_until(now) - Time::ZERO);
+        let reading = clock.instant(tick_until(clock.now));
+        let lag = tick_from(Time::ZERO + (zero + since_zero - reading)) - Time::ZERO;
+        clock.zero = reading + lag - since_zero;
+        (clock.now, clock.idle_since) = (now, tick_from(now));
+        self.runtime().block_on(self.clock.advance(now));
     }
 
     pub(super) fn spawn<F: Future<Output: 'static> + 'static>(
@@ -159,7 +178,9 @@ impl Process {
             }
             has_run
         });
-        self.is_behind = self.clock.now < last_tick || self.has_blocking_work();
+        // tokio goes from timer to timer only without blocking work, so the clock must otherwise jump.
+        self.is_behind =
+            self.awaits_threads && (self.clock.now < last_tick || self.has_blocking_work());
         ran
     }
 
@@ -206,11 +227,12 @@ impl Process {
             .is_some()
     }
 
+    /// Returns whether there is blocking work that time waits for.
     pub(super) fn has_blocking_work(&self) -> bool {
-        self.threads.count.load(SeqCst) > 0
+        self.awaits_threads && self.threads.count.load(SeqCst) > 0
     }
 
-    /// Returns the least [`Settings::zero`] with which a later process's clock does not go back.
+    /// Returns the least `zero` with which a later process's clock does not go back.
     pub(super) fn zero_after(&self, now: Time) -> Instant {
         self.clock.zero - (now.max(self.clock.idle_since) - self.clock.idle_since).min(TICK)
     }
@@ -247,6 +269,12 @@ impl Clock {
         self.zero + (time - Time::ZERO)
     }
 
+    async fn advance(&self, to: Time) {
+        let mut advancing = pin!(tokio::time::advance(self.instant(to) - Instant::now()));
+        // The first poll moves the clock. The rest only yields, and so could hide a task.
+        let _ = poll_fn(|cx| Poll::Ready(advancing.as_mut().poll(cx))).await;
+    }
+
     /// Returns the next time at which a timer may be due. `end` is a timer for `last_tick`.
     async fn next_stop(&self, mut end: Pin<&mut Sleep>, last_tick: Time) -> Time {
         let next_tick = tick_from(self.now + Duration::from_nanos(1));
@@ -272,9 +300,7 @@ impl Clock {
     /// ready, and then fires its timers. So no task is ready if a new one finishes at once.
     async fn run_ready_tasks(&mut self, now: Time) -> bool {
         log::set_time(now);
-        let mut advancing = pin!(tokio::time::advance(self.instant(now) - Instant::now()));
-        // The first poll moves the clock. The rest only yields, and so could hide a task.
-        let _ = poll_fn(|cx| Poll::Ready(advancing.as_mut().poll(cx))).await;
+        self.advance(now).await;
         let mut polls = 0;
         for round in 0.. {
             let (marker, before) = (tokio::spawn(async {}), polls);
@@ -299,6 +325,11 @@ impl Clock {
 /// Returns the first tick at or after a time.
 fn tick_from(time: Time) -> Time {
     Time::from_millis((time - Time::ZERO).as_nanos().div_ceil(TICK.as_nanos()) as u64)
+}
+
+/// Returns the last tick at or before a time.
+fn tick_until(time: Time) -> Time {
+    Time::from_millis((time - Time::ZERO).as_millis() as u64)
 }
 
 /// Returns the largest of 1, 2, 5, 10, 20 and so on that does not exceed `number`, and at least 1.

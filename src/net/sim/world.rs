@@ -1,7 +1,7 @@
 //! [`World`]: runs the simulator's events and the hosts' tasks in the order of their times.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::pin::Pin;
@@ -23,14 +23,13 @@ use super::process::{Process, Settings};
 /// How long [`World::join`] waits.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
-/// How far the hosts' clocks are ahead of the system's at first. A runtime's clock begins at the system's and
-/// cannot go back, so a process that starts later can agree with the others only if they are ahead.
-const CLOCK_LEAD: Duration = Duration::from_secs(3_600);
-/// The most hosts on which a task can wait for a signal. Each takes four file descriptors.
-const SIGNAL_HOSTS_MAX: usize = 64;
-/// How often, and at most how many times, the world checks whether blocking work has ended.
+/// The most hosts on which a task can wait for a signal. Each takes four file descriptors, and tests run
+/// in parallel.
+const SIGNAL_HOSTS_MAX: usize = 16;
+/// How often the world checks whether blocking work has ended.
 const BLOCKING_POLL: Duration = Duration::from_micros(100);
-const BLOCKING_POLLS_MAX: u32 = 400_000;
+/// The default of [`World::set_blocking_wait`].
+const BLOCKING_WAIT: Duration = Duration::from_secs(1);
 
 type Program = Box<dyn Fn(&Process)>;
 
@@ -86,8 +85,12 @@ pub struct World {
     looks: BTreeSet<(Time, HostId)>,
     /// It is `None` while a host has it.
     network: Option<Box<Network>>,
-    /// What the hosts' clocks read at the time zero.
-    zero: Instant,
+    /// What the hosts' clocks read at the time zero. It is the system's time at the first run.
+    zero: Option<Instant>,
+    /// The first processes of the hosts that had no task at the first run. A runtime's clock begins at the
+    /// system's and cannot go back, so one that is built later might be ahead of the others.
+    unused: VecDeque<Process>,
+    blocking_wait: Duration,
 }
 
 struct Host {
@@ -97,6 +100,8 @@ struct Host {
     next_look: Option<Time>,
     /// How its next process starts.
     settings: Settings,
+    /// What its next process's clock must read at the time zero at least, so that it does not go back.
+    zero: Option<Instant>,
     /// Whether it was paused at the last look. Its clock then jumps, as that of a real process does.
     was_paused: bool,
 }
@@ -108,8 +113,18 @@ impl World {
             hosts: BTreeMap::new(),
             looks: BTreeSet::new(),
             network: Some(Box::new(Network::new(seed))),
-            zero: Instant::now() + CLOCK_LEAD,
+            zero: None,
+            unused: VecDeque::new(),
+            blocking_wait: BLOCKING_WAIT,
         }
+    }
+
+    /// Sets for how much real time the virtual time waits for `spawn_blocking`. The default is 1 s.
+    ///
+    /// Work that lasts longer may be waiting for a task, so time no longer waits for its host until that
+    /// restarts. Raise the limit for a long computation, and set it to zero for a worker that waits for jobs.
+    pub fn set_blocking_wait(&mut self, limit: Duration) {
+        self.blocking_wait = limit;
     }
 
     /// Starts a program on a host, and again after each [`Sim::restart`].
@@ -194,13 +209,16 @@ impl World {
     /// # Panics
     /// If a task panics.
     pub fn run_until(&mut self, limit: Duration, mut is_done: impl FnMut(&Sim) -> bool) -> bool {
+        if self.zero.is_none() {
+            self.set_clocks();
+        }
         let (end, waiting) = (self.now() + limit, self.network().waiting.clone());
         let needs_world = |sim: &Sim| {
             let waiting = waiting.borrow();
             sim.has_ended_program() || !waiting.woken.is_empty() || !waiting.full.is_empty()
         };
         // Tasks, and the test itself, can wake another host through a shared channel.
-        let (mut has_run, mut blocked_polls) = (true, 0);
+        let (mut has_run, mut blocked_since) = (true, None);
         loop {
             self.end_processes();
             for port in std::mem::take(&mut waiting.borrow_mut().full) {
@@ -212,10 +230,10 @@ impl World {
                 continue;
             } else if is_done(self) {
                 return true;
-            } else if has_run && self.finds_work(&mut blocked_polls) {
+            } else if has_run && self.finds_work(&mut blocked_since) {
                 continue;
             }
-            (has_run, blocked_polls) = (false, 0);
+            (has_run, blocked_since) = (false, None);
             let look = self.looks.first().copied().filter(|it| it.0 <= end);
             let left = look.map_or(end, |it| it.0) - self.now();
             let is_interrupted = |sim: &Sim| {
@@ -229,6 +247,15 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Gives all hosts the system's time.
+    fn set_clocks(&mut self) {
+        let numbers = self.hosts.len()..self.host_count();
+        self.unused = numbers.map(|it| Process::new(&self.settings(it))).collect();
+        let (now, zero) = (self.now(), *self.zero.insert(Instant::now()));
+        let processes = self.hosts.values_mut().flat_map(|it| &mut it.process);
+        processes.for_each(|it| it.set_clock(zero, now));
     }
 
     /// Returns a running host that may have unnoticed timers.
@@ -245,9 +272,9 @@ impl World {
     }
 
     /// Returns whether something must happen before time may pass. Waits a moment for blocking work.
-    fn finds_work(&self, blocked_polls: &mut u32) -> bool {
-        let (now, mut waiting, mut blocked) =
-            (self.now(), self.network().waiting.borrow_mut(), None);
+    fn finds_work(&mut self, blocked_since: &mut Option<Instant>) -> bool {
+        let (now, waiting, mut blocked) = (self.now(), self.network().waiting.clone(), Vec::new());
+        let woken = &mut waiting.borrow_mut().woken;
         let running = self
             .hosts
             .iter()
@@ -255,40 +282,63 @@ impl World {
         for (id, process) in running.filter_map(|(id, it)| Some((*id, it.process.as_ref()?))) {
             // A thread wakes its task before it ends, so check in the opposite order.
             let is_blocked = process.has_blocking_work();
-            blocked = blocked.or(is_blocked.then_some(id));
+            blocked.extend(is_blocked.then_some(id));
             let has_news = process.has_woken_task() || process.has_panicked();
             if has_news || (process.is_behind && !is_blocked) {
-                waiting.woken.insert(id);
+                woken.insert(id);
             }
         }
-        if let Some(id) = blocked.filter(|_| waiting.woken.is_empty()) {
-            *blocked_polls += 1;
-            assert!(
-                *blocked_polls < BLOCKING_POLLS_MAX,
-                "seed {}: at {now:?}, time waits for a `spawn_blocking` of host {:?} that does not end; \
-                 start a worker that waits for jobs with `std::thread::spawn`",
-                self.seed(),
-                self.name(id)
-            );
+        if blocked.is_empty() {
+            return !woken.is_empty();
+        } else if blocked_since.get_or_insert_with(Instant::now).elapsed() >= self.blocking_wait {
+            blocked.into_iter().for_each(|id| self.stop_awaiting(id));
+        } else if woken.is_empty() {
             #[expect(clippy::disallowed_methods, reason = "tokio tells neither event")]
             std::thread::sleep(BLOCKING_POLL);
         }
-        blocked.is_some() || !waiting.woken.is_empty()
+        true
+    }
+
+    fn stop_awaiting(&mut self, id: HostId) {
+        let host = self.name(id).to_owned();
+        aqueduct_proto::log!(
+            WARN,
+            "time no longer waits for the `spawn_blocking` of host {host:?}; see `World::set_blocking_wait`"
+        );
+        if let Some(process) = self.hosts.get_mut(&id).and_then(|it| it.process.as_mut()) {
+            process.awaits_threads = false;
+        }
+    }
+
+    /// Returns the settings of the host that is the next to run a task after this many others.
+    fn settings(&self, number: usize) -> Settings {
+        Settings {
+            has_io: number < SIGNAL_HOSTS_MAX,
+            seed: self.seed().rotate_left(32) ^ number as u64,
+        }
     }
 
     fn host(&mut self, id: HostId) -> &mut Host {
-        let (number, seed, zero) = (self.hosts.len(), self.seed(), self.zero);
+        let settings = self.settings(self.hosts.len());
         self.hosts.entry(id).or_insert_with(|| Host {
             process: None,
             programs: Vec::new(),
             next_look: None,
             was_paused: false,
-            settings: Settings {
-                zero,
-                has_io: number < SIGNAL_HOSTS_MAX,
-                seed: seed.rotate_left(32) ^ number as u64,
-            },
+            settings,
+            zero: None,
         })
+    }
+
+    /// Gives a host a new process, or one that has not been used.
+    fn start_process(&mut self, id: HostId, unused: Option<Process>) {
+        let (now, zero) = (self.now(), self.zero);
+        let host = self.host(id);
+        let mut process = unused.unwrap_or_else(|| Process::new(&host.settings));
+        if let Some(zero) = zero {
+            process.set_clock(zero.max(host.zero.unwrap_or(zero)), now);
+        }
+        host.process = Some(process);
     }
 
     fn network(&self) -> &Network {
@@ -305,10 +355,12 @@ impl World {
         );
         self.prepare_program(id);
         self.network().waiting.borrow_mut().woken.insert(id);
-        let now = self.now();
-        let host = self.host(id);
-        host.process
-            .get_or_insert_with(|| Process::start(now, &host.settings))
+        if !self.hosts.contains_key(&id) {
+            let unused = self.unused.pop_front();
+            self.start_process(id, unused);
+        }
+        let process = self.hosts[&id].process.as_ref();
+        process.expect("a restart starts a process")
     }
 
     /// Returns whether a task may have run.
@@ -361,13 +413,16 @@ impl World {
                 it.host != id
             });
             waiting.borrow_mut().deferred.remove(&id);
-            let (now, zero, runs) = (self.now(), self.zero, self.runs_at(id).is_some());
+            let (now, runs) = (self.now(), self.runs_at(id).is_some());
             let host = self.host(id);
             // The network is not lent, so the dropped streams cannot send anything.
             if let Some(ended) = host.process.take() {
-                host.settings.zero = zero.max(ended.zero_after(now));
+                host.zero = Some(ended.zero_after(now));
             }
-            host.process = runs.then(|| Process::start(now, &host.settings));
+            if runs {
+                self.start_process(id, None);
+            }
+            let host = self.host(id);
             if let Some(process) = &host.process {
                 host.programs.iter().for_each(|start| start(process));
                 waiting.borrow_mut().woken.insert(id);

@@ -285,6 +285,7 @@ fn the_panic_of_a_detached_task_fails_the_run() {
 #[should_panic(expected = "seed 5: at 1.001000s, a task of host \"server\" panicked")]
 fn the_panic_of_detached_blocking_work_fails_the_run() {
     let (mut world, _, server) = two_hosts(5, Link::new());
+    world.set_blocking_wait(60 * SECOND);
     world.start(server, async || {
         sleep(SECOND).await;
         tokio::task::spawn_blocking(|| panic!("as planned"));

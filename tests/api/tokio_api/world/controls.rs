@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use aqueduct::endpoint::Listening;
-use aqueduct::sim::tokio::{Stream, World, with_sim};
+use aqueduct::sim::tokio::{Stream, with_sim};
 use aqueduct::sim::{Fate, HostId, Link, Rejecter, Sim, TcpFault, seed};
 use aqueduct::{Config, TcpMode};
 use aqueduct_secure::{PrivateKey, Security};
@@ -211,24 +211,22 @@ fn a_moved_server_and_a_balancer_are_reached_on_any_port() {
     }
 }
 
-fn with_two_listeners() -> (World, HostId) {
-    let (mut world, _, server) = two_hosts(seed(1), Link::new());
-    world.start(server, echo);
-    world.start(server, || echo_with(8, Config::new()));
-    world.run_for(SECOND);
-    (world, server)
-}
-
 #[test]
-#[should_panic(expected = "moves only outgoing connections")]
-fn a_rebinding_that_would_change_nothing_says_so() {
-    let (mut world, server) = with_two_listeners();
-    world.rebind(server);
-}
-
-#[test]
-#[should_panic(expected = "has no single socket")]
-fn a_datagram_for_one_of_several_sockets_is_refused() {
-    let (mut world, server) = with_two_listeners();
-    world.inject(elsewhere(), server, b"which");
+fn a_host_with_any_sockets_can_be_rebound_and_sent_noise() {
+    let (mut world, client, server) = two_hosts(seed(1), Link::new());
+    for host in [client, server] {
+        world.start(host, echo);
+        world.start(host, || echo_with(8, Config::new()));
+    }
+    for address in ["server:7", "server:8"] {
+        world.run_for(SECOND);
+        for host in [client, server] {
+            world.rebind(host);
+            world.inject(elsewhere(), host, b"noise");
+        }
+        let pinged = world.block_on(client, async move {
+            ping(&mut Stream::connect(address).await?).await
+        });
+        assert_eq!(pinged.unwrap(), 2 * DELAY);
+    }
 }

@@ -5,15 +5,17 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use aqueduct::sim::tokio::{Listener, LogTime, Stream};
+use aqueduct::sim::tokio::{Listener, LogTime, Stream, World};
 use aqueduct::sim::{Link, seed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::task::spawn_blocking;
-use tokio::time::{Instant, interval, sleep, timeout};
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{Instant, interval, sleep, timeout, timeout_at};
 
-use super::{DELAY, SECOND, two_hosts};
+use super::{DELAY, SECOND, echo, ping, two_hosts};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
+/// The real time within which even a busy host runs a thread.
+const BUSY_HOST: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_timeout_expires_exactly_if_the_other_host_is_too_late() {
@@ -106,6 +108,7 @@ fn instants_agree_between_hosts_and_never_go_back_at_a_restart() {
 #[test]
 fn time_waits_for_blocking_work_that_talks_to_another_host() {
     let (mut world, host, other) = two_hosts(seed(1), Link::new());
+    world.set_blocking_wait(BUSY_HOST);
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     let sum = world.spawn(other, async move {
         let mut sum = 0;
@@ -130,6 +133,7 @@ fn time_waits_for_blocking_work_that_talks_to_another_host() {
 #[test]
 fn time_waits_for_blocking_work_that_begins_while_the_clock_catches_up() {
     let (mut world, host, _) = two_hosts(seed(1), Link::new());
+    world.set_blocking_wait(BUSY_HOST);
     let worked = world.block_on(host, async {
         sleep(30_123 * MILLISECOND).await;
         timeout(
@@ -139,6 +143,69 @@ fn time_waits_for_blocking_work_that_begins_while_the_clock_catches_up() {
         .await
     });
     assert!(matches!(worked, Ok(Ok(()))), "{worked:?}");
+}
+
+#[test]
+fn blocking_work_may_wait_for_jobs_timers_and_packets() {
+    let (mut world, client, server) = two_hosts(seed(1), Link::new());
+    world.start(server, echo);
+    let ((jobs, queue), (results, mut done)) = (mpsc::channel(), tokio::sync::mpsc::channel(1));
+    let task = world.spawn(client, async move {
+        let runtime = tokio::runtime::Handle::current();
+        spawn_blocking(move || {
+            for time in queue {
+                runtime.block_on(async { sleep(time).await });
+                results.blocking_send(time).unwrap();
+            }
+        });
+        let mut stream = Stream::connect("server:7").await.unwrap();
+        for _ in 0..3 {
+            jobs.send(ping(&mut stream).await.unwrap()).unwrap();
+            assert_eq!(done.recv().await, Some(2 * DELAY));
+        }
+    });
+    finish(&mut world, task);
+}
+
+#[test]
+fn an_endless_series_of_blocking_work_does_not_stop_the_time() {
+    let (mut world, host, _) = two_hosts(seed(1), Link::new());
+    world.set_blocking_wait(DELAY);
+    let task = world.spawn(host, async {
+        let poll = || std::thread::park_timeout(MILLISECOND);
+        let polling = async { while spawn_blocking(poll).await.is_ok() {} };
+        timeout(SECOND, polling).await.unwrap_err();
+    });
+    finish(&mut world, task);
+}
+
+/// Runs a task for however much virtual time passes while a thread works.
+fn finish(world: &mut World, task: JoinHandle<()>) {
+    let begun = Instant::now();
+    while !world.run_until(SECOND, |_| task.is_finished()) {
+        assert!(begun.elapsed() < BUSY_HOST);
+        std::thread::park_timeout(MILLISECOND);
+    }
+}
+
+#[test]
+fn clocks_begin_at_the_systems_time_and_agree_however_long_the_setup_takes() {
+    let (mut world, client, server) = two_hosts(seed(1), Link::new());
+    let first = world.spawn(server, async { Instant::now() });
+    std::thread::park_timeout(DELAY);
+    let before = Instant::now();
+    let first = world.join(first);
+    // The world's time begins at 1 ms.
+    assert!((before..Instant::now() + MILLISECOND).contains(&(first - MILLISECOND)));
+
+    std::thread::park_timeout(DELAY);
+    let second = world.block_on(client, async { Instant::now() });
+    assert!(first.max(second) - first.min(second) < MILLISECOND);
+    let deadline = Instant::from_std(std::time::Instant::now() + SECOND);
+    let slept = world.block_on(client, async move {
+        timeout_at(deadline, sleep(SECOND / 2)).await
+    });
+    assert_eq!(slept, Ok(()));
 }
 
 #[test]
