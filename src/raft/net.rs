@@ -240,6 +240,7 @@ impl<C: NetTypes> RaftNetBuilder<C> {
             log_failure: log_failure.unwrap_or_default(),
             latency,
             has_stopped: watch::Sender::new(false),
+            is_closing: watch::Sender::new(false),
             addresses: Mutex::new(BTreeMap::new()),
             awaited: Mutex::default(),
             guard: Mutex::new(QuorumGuard::new(self.settings.election_max)),
@@ -388,6 +389,12 @@ pub(super) struct Shared<C: NetTypes> {
     latency: Arc<Latency>,
     /// Whether the Raft that this network serves has stopped.
     has_stopped: watch::Sender<bool>,
+    /// Whether its node is about to stop it.
+    is_closing: watch::Sender<bool>,
+}
+
+async fn until_set(flag: &watch::Sender<bool>) {
+    drop(flag.subscribe().wait_for(|it| *it).await);
 }
 
 fn header<C: NetTypes>(settings: &Settings) -> Header {
@@ -472,13 +479,28 @@ impl<C: NetTypes> RaftNet<C> {
             ));
             (identifier, task)
         });
-        RaftService::new(
-            shared.settings.clone(),
-            shared.latency.clone(),
-            raft,
-            protection,
-            shared.follower.clone(),
-        )
+        RaftService::new(shared, raft, protection)
+    }
+
+    /// Ends the requests of peers, and all [`RaftNet::until_closing`], before the node stops Raft. openraft
+    /// logs an error for each call that it can no longer answer.
+    pub(crate) fn begin_closing(&self) {
+        self.shared.is_closing.send_replace(true);
+    }
+
+    /// Runs work that calls Raft, unless the node is closing.
+    pub(crate) fn until_closing<F: Future>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = Option<F::Output>> + use<C, F> {
+        let is_closing = self.shared.is_closing.clone();
+        async move {
+            tokio::select! {
+                biased;
+                () = until_set(&is_closing) => None,
+                output = work => Some(output),
+            }
+        }
     }
 
     /// Serves Raft requests on a listener until the returned server is shut down or dropped.

@@ -20,7 +20,7 @@ pub(super) async fn run<C: BasicTypes>(
     let heartbeat = Duration::from_millis(config.heartbeat_interval);
     // Within this time the other nodes elect a new leader, if they can.
     let timeout = lease_of(config) * 2;
-    while let Ok(quiet) = quiet_for(&raft).await {
+    while let Some(Ok(quiet)) = net.until_closing(quiet_for(&raft)).await {
         let is = quiet > timeout + net.timeout_extension();
         is_partitioned.send_if_modified(|was| std::mem::replace(was, is) != is);
         tokio::time::sleep(timeout.saturating_sub(quiet).max(heartbeat)).await;

@@ -90,7 +90,8 @@ impl<C: BasicTypes> LocalNode<C> {
         tasks.spawn(partition::run(raft.clone(), net.clone(), partitioned));
         // The seed only keeps nodes from timing out together, so the ID can stand in for it.
         let seed = getrandom::u64().unwrap_or(id);
-        tasks.spawn(elections(raft.clone(), net.clone(), seed));
+        let electing = net.until_closing(elections(raft.clone(), net.clone(), seed));
+        tasks.spawn(async { _ = electing.await });
         let (found_removal, removal) = watch::channel(None);
         let node = LocalNode {
             id,
@@ -112,7 +113,9 @@ impl<C: BasicTypes> LocalNode<C> {
             drop(descriptor_wait);
         });
         tasks.spawn(node.clone().watch_removal(found_removal));
-        tasks.spawn(node.clone().purge(store, config.snapshots));
+        let purging = node.clone().purge(store, config.snapshots);
+        let purging = node.net.until_closing(purging);
+        tasks.spawn(async { _ = purging.await });
         Ok(node)
     }
 
@@ -138,9 +141,8 @@ impl<C: BasicTypes> LocalNode<C> {
             .map(|(id, addr)| (id, BasicNode { addr }));
         let nodes = nodes.collect();
         async move {
-            net.initialize(&raft, nodes)
-                .await
-                .map_err(|it| it.to_string())
+            let created = net.until_closing(net.initialize(&raft, nodes)).await;
+            created.unwrap_or(Ok(false)).map_err(|it| it.to_string())
         }
     }
 

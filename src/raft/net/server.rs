@@ -14,10 +14,12 @@ use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, Service};
 use aqueduct_rpc::msg::{Codec, Hello, Postcard, RpcError, Status, code};
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
+use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::type_config::alias::LogIdOf;
 use openraft::vote::RaftLeaderId;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 
 pub(crate) use self::follower::Follower;
 use self::group::{Group, Protection};
@@ -26,6 +28,7 @@ use crate::admission::decision::IdentityRecord;
 use crate::admission::history::EncodedId;
 use crate::net::large_requests::LargeRequests;
 use crate::net::settings::Settings;
+use crate::net::{Shared, until_set};
 use crate::timing::elections::handle_pre_vote;
 use crate::timing::latency::{Latency, Source};
 use crate::timing::lease::handle_vote;
@@ -66,22 +69,19 @@ const LARGE_REQUESTS_MAX: usize = 16;
 pub struct RaftService<C: NetTypes> {
     settings: Settings,
     latency: Arc<Latency>,
+    is_closing: watch::Sender<bool>,
     groups: Arc<RwLock<BTreeMap<u64, Arc<Group<C>>>>>,
     large_requests: Arc<LargeRequests>,
 }
 
 impl<C: NetTypes> RaftService<C> {
-    pub(crate) fn new(
-        settings: Settings,
-        latency: Arc<Latency>,
-        raft: RaftOf<C>,
-        protection: Option<Protection>,
-        follower: Arc<Follower>,
-    ) -> Self {
-        let groups = BTreeMap::from([(settings.group, Group::new(raft, protection, follower))]);
+    pub(super) fn new(net: &Shared<C>, raft: RaftOf<C>, protection: Option<Protection>) -> Self {
+        let group = Group::new(raft, protection, net.follower.clone());
+        let groups = BTreeMap::from([(net.settings.group, group)]);
         RaftService {
-            settings,
-            latency,
+            settings: net.settings.clone(),
+            latency: net.latency.clone(),
+            is_closing: net.is_closing.clone(),
             groups: Arc::new(RwLock::new(groups)),
             large_requests: Arc::new(LargeRequests::new(LARGE_REQUESTS_MAX)),
         }
@@ -343,11 +343,8 @@ impl<C: NetTypes> RaftService<C> {
             error => Status::refused(code::MALFORMED, error.to_string()),
         })
     }
-}
 
-impl<C: NetTypes> Service for RaftService<C> {
-    async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
-        self.check_key(&cx)?;
+    async fn dispatch(&self, cx: &CallCx, body: BodyReader) -> Result<Bytes, Status> {
         let _permit = match cx.method {
             SNAPSHOT => None,
             _ => self.large_requests.admit(&body).await,
@@ -359,7 +356,7 @@ impl<C: NetTypes> Service for RaftService<C> {
                 format!("unknown method {method:#06x}"),
             )
         };
-        let response = match cx.method {
+        Ok(match cx.method {
             APPEND | APPEND_AHEAD => {
                 let body = self.read_body(body).await?;
                 encode_response(&self.append(cx.method, peer, body).await)
@@ -376,6 +373,17 @@ impl<C: NetTypes> Service for RaftService<C> {
             SNAPSHOT => encode_response(&self.receive(peer, body).await),
             SCHEMA => self.settings.program.as_ref().ok_or_else(unknown)?.schema(),
             _ => return Err(unknown()),
+        })
+    }
+}
+
+impl<C: NetTypes> Service for RaftService<C> {
+    async fn call(&self, cx: CallCx, body: BodyReader) -> Result<Reply, Status> {
+        self.check_key(&cx)?;
+        let response = tokio::select! {
+            biased;
+            () = until_set(&self.is_closing) => encode_response::<()>(&Err(fatal(Fatal::<C>::Stopped))),
+            response = self.dispatch(&cx, body) => response?,
         };
         Ok(Reply::Whole(response))
     }
@@ -386,6 +394,7 @@ impl<C: NetTypes> Clone for RaftService<C> {
         RaftService {
             settings: self.settings.clone(),
             latency: self.latency.clone(),
+            is_closing: self.is_closing.clone(),
             groups: self.groups.clone(),
             large_requests: self.large_requests.clone(),
         }

@@ -1,5 +1,6 @@
 //! Ordinary trouble that a `RaftNode` must survive, or name.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::net::UdpSocket;
 use std::process::Command;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use aqueduct_raft::{NodeConfig, RaftNode, RaftProfile, StateMachine};
 use tempfile::tempdir;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
@@ -133,7 +135,11 @@ impl Complaints {
 impl<S: Subscriber> Layer<S> for Complaints {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         if *event.metadata().level() <= Level::WARN {
-            let mut line = format!("{}:", event.metadata().target());
+            let mut line = format!(
+                "{} {}:",
+                event.metadata().target(),
+                event.metadata().level()
+            );
             event.record(
                 &mut |_: &tracing::field::Field, value: &dyn std::fmt::Debug| {
                     line += &format!(" {value:?}");
@@ -159,6 +165,36 @@ fn members_that_start_one_after_another_log_no_warning() {
             node.submit(&1).await.unwrap();
         }
         assert_eq!(complaints.lines(), [""; 0]);
+    });
+}
+
+#[test]
+fn a_shutdown_logs_no_error_while_the_others_write() {
+    isolated(async {
+        let complaints = Complaints::of_this_process();
+        let (parent, members) = (tempdir().unwrap(), addresses(3));
+        let start = |id| RaftNode::<Tally>::start(config(id, &members, parent.path()));
+        let mut nodes = VecDeque::new();
+        for id in 1..=3 {
+            nodes.push_back(start(id).await.unwrap());
+        }
+        for id in 1..=3 {
+            let (stopping, mut writers) = (nodes.pop_front().unwrap(), JoinSet::new());
+            stopping.submit(&1).await.unwrap();
+            for node in nodes.iter().cloned() {
+                writers.spawn(async move { while node.submit(&1).await.is_ok() {} });
+            }
+            stopping.submit(&1).await.unwrap();
+            stopping.shutdown().await.unwrap();
+            writers.shutdown().await;
+            nodes.push_back(start(id).await.unwrap());
+        }
+        for node in nodes {
+            node.shutdown().await.unwrap();
+        }
+        let mut lines = complaints.lines();
+        lines.retain(|it| it.starts_with("openraft") && it.contains(" ERROR:"));
+        assert_eq!(lines, [""; 0]);
     });
 }
 
