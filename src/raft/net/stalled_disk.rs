@@ -6,6 +6,9 @@
 //! The leader asks the other voters to time a sync. If a quorum without it is much faster, it stops
 //! sending, and they elect a successor. A cluster whose disks are all slow thus keeps its leader, and
 //! so does a cluster of one. No step here waits for this node's disk or its Raft.
+//!
+//! The others may reach a voter that the leader cannot. If the quorum needs such a voter, the leader
+//! only pauses now and then, because it can still serve reads if that voter is down.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -53,26 +56,38 @@ pub(super) async fn watch<C: NetTypes>(
             // The measurement is repeated, because the other disks may recover.
             loop {
                 let theirs = quorum_sync_time(shared, log, &monitor).await;
-                let limit = limit + theirs * EXTENSION_FACTOR;
+                let limit = limit + theirs.time * EXTENSION_FACTOR;
                 let passed = poll(heartbeat, || log.disk_wait() >= limit);
                 if timeout(shared.settings.election_max, passed).await.is_ok() {
-                    break;
+                    break theirs;
                 }
             }
         };
-        tokio::select! {
+        let theirs = tokio::select! {
             () = stall_ends() => continue,
-            () = is_outpaced => {}
-        }
+            theirs = is_outpaced => theirs,
+        };
         let millis = log.disk_wait().as_millis();
         tracing::warn!("this node's disk has not answered for {millis} ms, so it stops leading");
         shared.gives_way.store(true, Ordering::Relaxed);
         // The election must have time to end, even if the disk answers right away.
         let election = shared.settings.election_max * 2;
         let _ = timeout(election, poll(heartbeat, || !leads())).await;
-        stall_ends().await;
+        match theirs.is_guess {
+            true => _ = timeout(election + theirs.time * EXTENSION_FACTOR, stall_ends()).await,
+            false => stall_ends().await,
+        }
         shared.gives_way.store(false, Ordering::Relaxed);
+        let _ = timeout(HUNG_AFTER, stall_ends()).await;
     }
+}
+
+/// How long a sync takes at some voters.
+#[derive(Default)]
+struct SyncTime {
+    time: Duration,
+    /// Whether one of them could not be reached.
+    is_guess: bool,
 }
 
 async fn poll(interval: Duration, is_met: impl Fn() -> bool) {
@@ -86,17 +101,18 @@ async fn quorum_sync_time<C: NetTypes>(
     shared: &Shared<C>,
     log: &dyn LogHandle,
     monitor: &Monitor<C>,
-) -> Duration {
+) -> SyncTime {
     let members = monitor.server().membership_config.clone();
     let others = members.voter_ids().filter(|id| *id != shared.id);
     let mut responses = FuturesUnordered::from_iter(others.filter_map(|id| {
         let peer = shared.peer(&id, &members.get_node(&id)?.addr());
         Some(async move { (id, sync_time(shared, log, &peer).await) })
     }));
-    let (mut working, mut slowest) = (BTreeSet::new(), Duration::ZERO);
+    let (mut working, mut slowest) = (BTreeSet::new(), SyncTime::default());
     while let Some((id, time)) = responses.next().await {
         working.insert(id);
-        slowest = slowest.max(time);
+        slowest.time = slowest.time.max(time.unwrap_or_default());
+        slowest.is_guess |= time.is_none();
         if is_quorum::<C>(&members, &working) {
             return slowest;
         }
@@ -104,8 +120,13 @@ async fn quorum_sync_time<C: NetTypes>(
     pending().await
 }
 
-/// Returns how long a sync takes at a voter. Waits while that voter cannot vote or write.
-async fn sync_time<C: NetTypes>(shared: &Shared<C>, log: &dyn LogHandle, peer: &Peer) -> Duration {
+/// Returns how long a sync takes at a voter, or `None` if this node's disk hangs and it cannot reach
+/// that voter. Waits while that voter cannot vote or write.
+async fn sync_time<C: NetTypes>(
+    shared: &Shared<C>,
+    log: &dyn LogHandle,
+    peer: &Peer,
+) -> Option<Duration> {
     let election_max = shared.settings.election_max;
     let request = shared.header().request(&()).unwrap_or_default();
     let limit = election_max * STALL_TIMEOUTS + peer.srtt(Class::Control) * HANDSHAKE_RTTS;
@@ -117,11 +138,10 @@ async fn sync_time<C: NetTypes>(shared: &Shared<C>, log: &dyn LogHandle, peer: &
                 if let Ok(Ok(response)) = timeout(RESPONSE_TIMEOUT, calling).await
                     && let Ok(Ok(millis)) = decode_response::<u32>(response)
                 {
-                    return Duration::from_millis(millis.into());
+                    return Some(Duration::from_millis(millis.into()));
                 }
             }
-            // The others may reach it, and a leader whose disk hangs has nothing to lose.
-            _ if log.disk_wait() >= HUNG_AFTER => return Duration::ZERO,
+            _ if log.disk_wait() >= HUNG_AFTER => return None,
             _ => {}
         }
         sleep(election_max).await;

@@ -66,6 +66,43 @@ fn a_leader_gives_way_once_the_disk_of_a_follower_has_recovered() {
     });
 }
 
+#[test]
+fn a_leader_whose_disk_hangs_serves_reads_if_no_other_can_be_elected() {
+    block_on(async {
+        let mut nodes = cluster(3).await;
+        let lead = nodes.remove(leader(&nodes).await);
+        nodes.remove(0).stop().await;
+        let (_stall, reads) = (lead.disk.stall(), lead.net.read_batcher(lead.raft.clone()));
+        let early = lead.raft.client_write_ff("early".into(), None);
+        early.await.unwrap();
+        let reading = async {
+            // It tries to give way, because the voter that is down may only be out of its reach.
+            while lead.net.has_quorum() {
+                sleep(Duration::from_millis(20)).await;
+            }
+            while reads.linearizable().await.is_err() {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(STEP_TIMEOUT, reading).await.unwrap();
+    });
+}
+
+#[test]
+fn a_leader_with_a_slow_disk_stays_while_that_completes_writes() {
+    block_on(async {
+        let nodes = cluster(3).await;
+        let lead = &nodes[leader(&nodes).await];
+        let term = lead.raft.metrics().borrow_watched().current_term;
+        lead.disk.set_sync_time(Duration::from_millis(100));
+        for _ in 0..30 {
+            let written = lead.raft.client_write("slow".into()).await.unwrap();
+            assert_eq!(written.log_id.leader_id.term, term);
+            sleep(STALL / 30).await;
+        }
+    });
+}
+
 /// The others of a cluster of two are no quorum.
 #[test]
 fn a_leader_stays_unless_a_quorum_of_the_others_has_faster_disks() {
