@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use aqueduct_net::system_clock;
-use aqueduct_raft::internal::{AUDIT_TICK, Audit, Machine, Sample, Sampler, Schema};
+use aqueduct_raft::internal::{AUDIT_TICK, Audit, Machine, Report, Sample, Sampler, Schema};
 use aqueduct_rpc::msg::Postcard;
 use tokio::time::{sleep, timeout};
 
@@ -65,7 +65,9 @@ pub(super) async fn run<S: StateMachine>(shared: Arc<Shared<S>>) -> Result<(), N
     }
     loop {
         take_checksum(&shared, Sampler::poll).await?;
-        let _ = timeout(shared.config.lease, compare(&shared)).await;
+        if let Ok(Some(response)) = timeout(shared.config.lease, ask(&shared)).await {
+            compare(&shared, response).await?;
+        }
         shared.run_job(Job::Audit).await;
         shared.with(|core| {
             let role = core.replica.role();
@@ -91,21 +93,30 @@ pub(super) async fn take_checksum<S: StateMachine>(
     Ok(())
 }
 
-async fn compare<S: StateMachine>(shared: &Shared<S>) -> Option<()> {
+/// Returns the epoch, and the ID and the report of the predecessor.
+async fn ask<S: StateMachine>(shared: &Shared<S>) -> Option<(u64, u64, Report)> {
     let (chain, lease) = shared.membership.borrow().clone()?;
     let (peer, body) = (
         chain.predecessor(lease)?,
-        Postcard.encode_unchecked(&chain.epoch),
+        Postcard.encode_unchecked(&chain.epoch).ok()?,
     );
-    let report: Option<_> = shared
-        .peers
-        .call(peer, CHECKSUMS, body.ok()?)
-        .await
-        .ok()?
-        .ok()?;
-    shared
-        .lock()
-        .replica
-        .compare(chain.epoch, peer.id, &report?);
-    Some(())
+    let report: Option<_> = shared.peers.call(peer, CHECKSUMS, body).await.ok()?.ok()?;
+    Some((chain.epoch, peer.id, report?))
+}
+
+async fn compare<S: StateMachine>(
+    shared: &Shared<S>,
+    (epoch, peer, report): (u64, u64, Report),
+) -> Result<(), NodeError> {
+    let contradicted = shared.with(|core| {
+        let differs = !core.has_panicked && core.replica.audit()?.contradicts(&report);
+        differs.then(|| core.replica.state().machine().clone())
+    });
+    if let Some(state) = contradicted
+        && blocking(move || Ok(Audit::varies(&state))).await?
+    {
+        shared.lock().replica.audit_mut().map(Audit::on_varied);
+    }
+    shared.lock().replica.compare(epoch, peer, &report);
+    Ok(())
 }

@@ -32,9 +32,9 @@ const CHECKSUMS_MAX: usize = 16;
 const INCOMPARABLE_MAX: usize = 256;
 /// How long a difference is still reported after it has ended.
 const REPORTED_FOR: Duration = Duration::from_mins(10);
-/// How often a replayed state is hashed again before it counts as wrong. Text that lists two entries
+/// How often a state is hashed again before it counts as wrong. Text that lists two entries
 /// of a `HashMap` has the same order each time in one case of a million.
-const REPLAY_TRIES: usize = 20;
+const TRIES: usize = 20;
 
 /// The digest of the state after an entry. Its encoding is stored and sent.
 pub type Checksum = (u64, Digest);
@@ -96,6 +96,8 @@ pub struct Audit {
     confirmed: u64,
     /// The processes that write equal states differently.
     incomparable: VecDeque<u64>,
+    /// Whether this node's checksum [varies](Audit::varies), so that it compares none.
+    has_varied: bool,
     copy_begun_at: Option<Time>,
     next_copy_at: Time,
     stored: Record,
@@ -138,6 +140,7 @@ impl Audit {
             sent: None,
             confirmed: 0,
             incomparable: VecDeque::new(),
+            has_varied: false,
             copy_begun_at: None,
             next_copy_at: Time::ZERO,
             stored,
@@ -152,17 +155,32 @@ impl Audit {
     /// Compares the replayed state after [that entry](Audit::earlier_index) with the last run's. If it
     /// differs, it is in doubt. Returns false unless a change of its structure may explain that. This blocks.
     pub fn check_replay(&mut self, state: &dyn Machine) -> bool {
-        let digest = || state.duplicate().digest();
-        let Some(((index, earlier), ours)) = self.earlier.take().zip(digest()) else {
+        let digest = state.duplicate().digest();
+        let Some(((index, earlier), ours)) = self.earlier.take().zip(digest) else {
             return true;
         };
-        // A state whose checksum varies by itself cannot be judged.
-        let is_right = ours == earlier || (0..REPLAY_TRIES).any(|_| digest() != Some(ours));
+        let is_right = ours == earlier || Audit::varies(state);
         match is_right {
             true => self.record((index, ours)),
             false => self.doubt = Some(index),
         }
         is_right || !self.had_same_layout
+    }
+
+    /// Returns whether a state's checksum varies by itself, as when it writes a `HashMap` as a sequence.
+    /// Such a state cannot be judged. This blocks.
+    pub fn varies(state: &dyn Machine) -> bool {
+        let first = state.duplicate().digest();
+        (0..TRIES).any(|_| state.duplicate().digest() != first)
+    }
+
+    /// Ends all comparisons, because the state's checksum [varies](Audit::varies).
+    pub fn on_varied(&mut self) {
+        self.has_varied = true;
+        tracing::info!(
+            "the encoding of member {}'s state varies, so it is not compared",
+            self.id
+        );
     }
 
     /// Adds a checksum of this node's state.
@@ -208,24 +226,24 @@ impl Audit {
         }
     }
 
+    /// Returns whether a report would put the state in doubt. First check that it does not [vary](Audit::varies).
+    pub fn contradicts(&self, theirs: &Report) -> bool {
+        let differs = matches!(self.latest_shared(theirs), Some((_, false)));
+        differs && self.doubt.is_none() && self.is_comparable(theirs)
+    }
+
     /// Compares the report of the member with the ID `peer`, whose state counts.
     pub fn compare(&mut self, peer: u64, theirs: &Report) {
         if self.doubt.is_some() || self.own.is_empty() {
             return;
         }
-        let is_equal = |(index, digest): &Checksum| Some(self.own.get(index)? == digest);
-        let copy = theirs.sent.filter(|it| Some(it.0) == self.copied);
-        let is_copy_equal = copy.as_ref().and_then(is_equal);
-        let mut checksums = theirs.checksums.iter().take(CHECKSUMS_MAX);
-        let shared = checksums.find_map(|it| Some((it.0, is_equal(it)?)));
-        self.copied = None;
-        if is_copy_equal == Some(false) {
+        let copied = self.copied.take();
+        let copy = theirs.sent.filter(|it| Some(it.0) == copied);
+        if copy.and_then(|it| self.is_equal(it)) == Some(false) {
             self.stop_comparing(peer, theirs.process);
         }
-        // During a rollout, the older program might not even read a copy.
-        let is_alike = is_same_layout(&self.layouts, &theirs.layouts);
-        match shared {
-            _ if !is_alike || self.incomparable.contains(&theirs.process) => {
+        match self.latest_shared(theirs) {
+            _ if !self.is_comparable(theirs) => {
                 self.confirmed = self.own.last_key_value().map_or(0, |it| *it.0);
             }
             Some((index, true)) => self.confirmed = index,
@@ -306,6 +324,23 @@ impl Audit {
                 .into(),
             needs_sync: self.is_synced,
         })
+    }
+
+    fn is_equal(&self, (index, digest): Checksum) -> Option<bool> {
+        Some(*self.own.get(&index)? == digest)
+    }
+
+    /// Returns the last entry at which both have a checksum, and whether those are equal.
+    fn latest_shared(&self, theirs: &Report) -> Option<(u64, bool)> {
+        let mut checksums = theirs.checksums.iter().take(CHECKSUMS_MAX);
+        checksums.find_map(|it| Some((it.0, self.is_equal(*it)?)))
+    }
+
+    fn is_comparable(&self, theirs: &Report) -> bool {
+        // During a rollout, the older program might not even read a copy.
+        is_same_layout(&self.layouts, &theirs.layouts)
+            && !self.has_varied
+            && !self.incomparable.contains(&theirs.process)
     }
 
     fn settle(&mut self) {

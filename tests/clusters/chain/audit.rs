@@ -6,7 +6,7 @@ use aqueduct_chain::{ChainClient, ChainNode, Loss, NodeConfig, NodeError, ReadFr
 
 use super::cluster::{Cluster, endpoint, run, until};
 use crate::raft::audit::{Account, UNSTEADY};
-use crate::raft::spelling::{COMPARED_WITHIN, Refunds, refund};
+use crate::raft::spelling::{COMPARED_WITHIN, Refunds, Roots, refund};
 
 async fn start<S: StateMachine>(config: NodeConfig) -> Result<ChainNode<S>, NodeError> {
     let node = ChainNode::start(endpoint().await, config).await?;
@@ -91,6 +91,37 @@ fn replicas_in_two_time_zones_take_one_copy_and_survive_the_loss_of_their_head()
             client.query(&(), ReadFrom::Tail).await,
             Ok(vec![refund(1), refund(2)])
         );
+    });
+}
+
+#[test]
+fn a_map_that_is_written_as_a_sequence_costs_the_chain_no_member() {
+    run(async {
+        let mut cluster = cluster::<Roots>().await;
+        cluster.add([2]).await;
+        cluster.client().await.execute(&100).await.unwrap();
+        for _ in 0..20 {
+            tokio::time::sleep(COMPARED_WITHIN / 20).await;
+            assert!(!has_differed(&cluster.nodes[&2]));
+        }
+    });
+}
+
+/// The tail would otherwise give its own state back to the replica that has left.
+#[test]
+fn two_replicas_that_differ_from_their_head_do_not_copy_each_other_for_ever() {
+    run(async {
+        let mut cluster = cluster::<Account<0>>().await;
+        let mut changed = Vec::new();
+        for id in [2, 3] {
+            changed.push(start::<Account<50>>(cluster.config(id)).await.unwrap());
+        }
+        refuse_a_withdrawal(&cluster.client().await).await;
+        let is_right = |it: &ChainNode<_>| {
+            it.status().is_serving && it.inspect(|it| Account::query(it, &())) == 100
+        };
+        until(|| changed.iter().all(is_right)).await;
+        cluster.stop(1).await;
     });
 }
 

@@ -206,7 +206,7 @@ fn a_member_whose_state_differs_takes_the_leaders_while_writes_and_snapshots_go_
 }
 
 /// Starts a node that can take no copy, and so stays in doubt.
-async fn without_copies<S: StateMachine>(mut config: NodeConfig) -> RaftNode<S> {
+pub(super) async fn without_copies<S: StateMachine>(mut config: NodeConfig) -> RaftNode<S> {
     (config.snapshot_bytes_max, config.timeout) = (1, Duration::from_millis(300));
     RaftNode::start(config).await.unwrap()
 }

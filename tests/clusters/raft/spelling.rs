@@ -1,5 +1,6 @@
 //! Correct programs that write equal values differently.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use aqueduct_raft::{RaftNode, StateMachine};
@@ -7,7 +8,7 @@ use chrono::{DateTime, FixedOffset, Utc};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::audit::{Three, difference};
+use super::audit::{Three, difference, without_copies};
 use crate::kv::cluster::{run, until};
 
 /// An idle node with a small state compares it within this time, unless the host is very busy.
@@ -70,6 +71,60 @@ impl<const HOURS: i32> StateMachine for Refunds<HOURS> {
         };
         self.0.iter().map(refund).collect()
     }
+}
+
+/// Is written as a list of pairs, in the order of its `HashMap`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<(u32, f64)>", into = "Vec<(u32, f64)>")]
+pub(crate) struct Roots(HashMap<u32, f64>);
+
+impl From<Vec<(u32, f64)>> for Roots {
+    fn from(pairs: Vec<(u32, f64)>) -> Self {
+        Roots(HashMap::from_iter(pairs))
+    }
+}
+
+impl From<Roots> for Vec<(u32, f64)> {
+    fn from(roots: Roots) -> Self {
+        Vec::from_iter(roots.0)
+    }
+}
+
+impl StateMachine for Roots {
+    const NAME: &str = "roots";
+    type Command = u32;
+    type Response = ();
+    type Query = ();
+    type Answer = usize;
+
+    fn apply(&mut self, _: u64, count: u32) {
+        let root = |it| (it, (f64::from(it) - 1.0).sqrt());
+        self.0.extend((0..count).map(root));
+    }
+
+    fn query(&self, (): &()) -> usize {
+        self.0.len()
+    }
+}
+
+#[test]
+fn a_map_that_is_written_as_a_sequence_needs_no_copy() {
+    run(async {
+        let three = Three::new();
+        let leader = three.start::<Roots>(1).await;
+        let others = [
+            without_copies::<Roots>(three.config(2)).await,
+            without_copies(three.config(3)).await,
+        ];
+        three.join(&leader).await;
+        leader.submit(&100).await.unwrap();
+        tokio::time::sleep(COMPARED_WITHIN).await;
+        for (id, node) in (2..).zip(others) {
+            assert_eq!(difference(&node, id), None);
+            node.shutdown().await.unwrap();
+            assert_eq!(three.start::<Roots>(id).await.read(&()).await, Ok(100));
+        }
+    });
 }
 
 #[test]

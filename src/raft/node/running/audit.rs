@@ -55,6 +55,9 @@ async fn follow(node: &Leading, leader: &Leader) -> io::Result<()> {
     let Some(report) = ask(node, leader).await.filter(|it| !it.is_in_doubt) else {
         return Ok(());
     };
+    if store.audit(|it| it.contradicts(&report)) && store.varies().await? {
+        store.audit(Audit::on_varied);
+    }
     store.audit(|it| it.compare(leader.id, &report));
     if !store.audit(|it| it.doubt().is_some() && it.may_copy()) {
         return Ok(());

@@ -132,6 +132,12 @@ impl Store {
         .await
     }
 
+    /// Returns whether the state's checksum [varies](Audit::varies).
+    pub(in crate::node) async fn varies(self: &Arc<Self>) -> io::Result<bool> {
+        let store = self.clone();
+        run_blocking(move || Ok(Audit::varies(&*store.copy()?.machine))).await
+    }
+
     /// Takes a snapshot for another member, and returns it with the state's digest. This blocks.
     pub(in crate::node) fn give_copy(self: &Arc<Self>) -> io::Result<(Digest, File)> {
         let state = self.copy()?;
