@@ -32,9 +32,9 @@ pub fn check_addresses<'a>(
 }
 
 fn is_name(text: &str) -> bool {
-    let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"-._".contains(&it);
+    let is_allowed = |it: char| it.is_alphanumeric() || "-._".contains(it);
     // A command would take a leading hyphen for a flag.
-    !text.is_empty() && !text.starts_with('-') && text.bytes().all(is_allowed)
+    !text.is_empty() && !text.starts_with('-') && text.chars().all(is_allowed)
 }
 
 /// `ToSocketAddrs` also resolves an address without brackets.
@@ -52,12 +52,13 @@ mod tests {
     #[test]
     fn an_address_is_only_a_host_and_a_port() {
         let longest = "x".repeat(ADDR_BYTES_MAX - ":7001".len());
-        let hosts = "10.0.0.1 kv-1.example.org. kv_1 [::1] ::1 [fe80::1%3] [fe80::1%eth0.5]";
+        let hosts =
+            "10.0.0.1 kv-1.example.org. kv_1 b\u{fc}ro [::1] ::1 [fe80::1%3] [fe80::1%eth0.5]";
         for host in hosts.split(' ').chain([&*longest]) {
             assert_eq!(port_of(&format!("{host}:7001")), Some(7001), "{host}");
         }
         let hosts =
-            "a;b $(a) `a` a'b a,b a=b a* ~a -a a\nb a/b a:b [a] [::1 [::1%] [::1%a;b] \u{e9}";
+            "a;b $(a) `a` a'b a,b a=b a* ~a -a a\nb a/b a:b [a] [::1 [::1%] [::1%a;b] a\u{a0}b";
         for host in hosts.split(' ').chain(["", "a b", &format!("x{longest}")]) {
             assert_eq!(port_of(&format!("{host}:7001")), None, "{host}");
         }
