@@ -55,13 +55,19 @@ pub(crate) enum Event {
 impl AllowList {
     /// Reads the files. A key has the role of the first group that lists it.
     /// Fails if a group has files, but no usable key, or if a later group gives a key a higher role.
+    /// A bad entry may hide such a key, so that fails too.
     pub(crate) fn load(groups: &[(Role, &[PathBuf])]) -> Result<Self, KeyError> {
         let mut files = Vec::new();
-        for (role, paths) in groups {
+        for (at, (role, paths)) in groups.iter().enumerate() {
             let group = paths.iter().map(|path| AllowFile::load(path, *role));
             let mut group = group.collect::<Result<Vec<_>, _>>()?;
             if !group.is_empty() && group.iter().all(|it| it.keys.is_empty()) {
                 return Err(group.remove(0).into_error());
+            }
+            let has_higher = |it: &(Role, &[PathBuf])| it.0 > *role && !it.1.is_empty();
+            let damaged = group.iter().position(|it| !it.skipped.is_empty());
+            if let Some(damaged) = damaged.filter(|_| groups[at..].iter().any(has_higher)) {
+                return Err(group.remove(damaged).into_error());
             }
             files.append(&mut group);
         }

@@ -140,6 +140,8 @@ pub(crate) struct NodeArguments {
     #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
     pub(crate) admin: Vec<PathBuf>,
     /// Files of the public keys that may only read. A key that is also in --allow is refused
+    ///
+    /// A bad entry could hide such a key, so a node with --allow does not start with one.
     #[arg(long, value_name = "FILES", value_delimiter = ',', requires = "key")]
     pub(crate) reader: Vec<PathBuf>,
 }

@@ -93,9 +93,17 @@ fn damaged_reader_grants_nothing_and_spares_the_writers() {
     let mut list = load_store(&directory).unwrap();
     fs::write(readers, format!("{reader}\n!{damaged}")).unwrap();
     settle(&mut list);
-    for list in [list, load_store(&directory).unwrap()] {
-        assert_eq!(trusted(&list, &keys), [true, false, true]);
-    }
+    assert_eq!(trusted(&list, &keys), [true, false, true]);
+}
+
+#[test]
+fn damaged_reader_that_is_also_a_writer_does_not_start_as_a_writer() {
+    let (directory, [reader, both, _]) = (TempDir::new().unwrap(), keys());
+    write(&directory, "clients", &[&both]);
+    let readers = directory.path().join("readers");
+    fs::write(readers, format!("{reader}\n{both} intern")).unwrap();
+    let error = load_store(&directory).err().unwrap().to_string();
+    assert!(error.contains("readers:2: "), "{error}");
 }
 
 #[test]
