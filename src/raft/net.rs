@@ -329,7 +329,8 @@ impl<C: NetTypes> RaftNetBuilder<C> {
 ///
 /// A leader stops sending, so that the others elect a new one, if its [log](RaftNetBuilder::log) has
 /// completed no write for three maximum election timeouts, plus four times as long as a quorum of the
-/// other voters needs for a sync. Without such a quorum, it keeps leading.
+/// other voters needs for a sync. Without such a quorum, it keeps leading. After 5 s, if only voters that it
+/// cannot reach are missing from one, it pauses for an election every few seconds, in case the others reach them.
 ///
 /// # Snapshots
 ///

@@ -30,7 +30,7 @@ use crate::net::large_requests::LargeRequests;
 use crate::net::settings::Settings;
 use crate::net::{Shared, until_set};
 use crate::timing::elections::handle_pre_vote;
-use crate::timing::latency::{Latency, Source};
+use crate::timing::latency::{HUNG_AFTER, Latency, Source};
 use crate::timing::lease::handle_vote;
 use crate::types::{NetTypes, RaftOf};
 use crate::wire::has_inconsistent_entries;
@@ -268,9 +268,12 @@ impl<C: NetTypes> RaftService<C> {
             self.latency.record_stall(self.latency.clock.now() - begun);
             self.latency.election_extension()
         };
-        handle_pre_vote(&group.raft, &ballot.into_request(), extension)
-            .await
-            .map_err(fatal)
+        let response = handle_pre_vote(&group.raft, &ballot.into_request(), extension).await;
+        let mut response = response.map_err(fatal)?;
+        // A node whose disk hangs could not store its vote, so the campaign would only depose a leader.
+        let log = group.identifier().map(|it| &it.gate.log);
+        response.vote_granted &= log.is_none_or(|it| it.disk_wait() < HUNG_AFTER);
+        Ok(response)
     }
 
     async fn identify(

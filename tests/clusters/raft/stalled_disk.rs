@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use aqueduct_raft::RaftProfile;
+use aqueduct_raft::{PreVoteTransport, RaftProfile};
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::VoteRequest;
+use openraft::{BasicNode, Vote};
 use tokio::time::{sleep, timeout};
 
 use crate::raft::block_on;
@@ -72,6 +74,14 @@ fn a_leader_whose_disk_hangs_serves_reads_if_no_other_can_be_elected() {
         let mut nodes = cluster(3).await;
         let lead = nodes.remove(leader(&nodes).await);
         nodes.remove(0).stop().await;
+        // The follower's connection is open, so that its pre-vote needs no disk.
+        let (vote, address) = (Vote::new(0, nodes[0].id), BasicNode::new(lead.addr));
+        let asking = nodes[0]
+            .net
+            .ask(lead.id, address, VoteRequest::new(vote, None));
+        asking.await.unwrap();
+        let term = || nodes[0].raft.metrics().borrow_watched().current_term;
+        let before = term();
         let (_stall, reads) = (lead.disk.stall(), lead.net.read_batcher(lead.raft.clone()));
         let early = lead.raft.client_write_ff("early".into(), None);
         early.await.unwrap();
@@ -85,6 +95,7 @@ fn a_leader_whose_disk_hangs_serves_reads_if_no_other_can_be_elected() {
             }
         };
         timeout(STEP_TIMEOUT, reading).await.unwrap();
+        assert_eq!(term(), before);
     });
 }
 
