@@ -172,6 +172,27 @@ fn a_server_may_wait_for_a_signal() {
     assert_eq!(pinged.unwrap(), 2 * DELAY);
 }
 
+#[cfg(unix)]
+#[test]
+fn large_worlds_run_beside_each_other_with_few_descriptors() {
+    const IS_CHILD: &str = "AQUEDUCT_TEST_IS_CHILD";
+    if std::env::var_os(IS_CHILD).is_none() {
+        let mut child = std::process::Command::new("sh");
+        child.args(["-c", r#"ulimit -n 128 && exec "$0" --exact "$1""#]);
+        child.arg(std::env::current_exe().unwrap());
+        child.arg(std::thread::current().name().unwrap());
+        let output = child.env(IS_CHILD, "1").output().unwrap();
+        let output = String::from_utf8_lossy(&output.stdout);
+        return assert!(output.contains("ok. 1 passed"), "{output}");
+    }
+    for world in &mut [1, 2, 3, 4].map(|it| World::new(seed(it))) {
+        for number in 0..40 {
+            let host = world.add_host(&format!("host {number}"));
+            world.block_on(host, async { sleep(DELAY).await });
+        }
+    }
+}
+
 /// Sends a byte that depends on how often this has run, and returns that count.
 fn unsteady_runs(step: u8) -> u8 {
     let mut runs = 0;
