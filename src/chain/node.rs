@@ -76,7 +76,7 @@ use crate::wire::NodeStatus;
 /// [`NodeError::Incompatible`] before it joins. A client's calls fail if a replica would misread
 /// them. A replica does not start if its `apply` gives another state than it did before; see
 /// [`NodeError::OtherState`]. If its state differs from its predecessor's, it leaves the chain, and
-/// joins again with a copy of the tail's.
+/// joins again with a copy of the tail's. Each member before it delays that by up to half a second.
 ///
 /// A snapshot of your own type is read back before it replaces the log, which takes memory for a
 /// second copy of the state. If it is unreadable, the replica stops and keeps its log. `Store`

@@ -79,10 +79,29 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
 /// A restart applies the latest commands again, so a changed `apply` would rewrite history. Give a
 /// new rule a new command or an [`Upgrade`] instead.
 ///
-/// To notice a mistake, the nodes compare checksums of their states. A node whose state differs from
-/// the leader's takes a copy of that, and reports a problem. A node whose replay gives another state
-/// than its last run had does not start, and fails with `NodeError::OtherState`. That also reveals a
-/// changed type that the shapes do not show. `docs/RAFT.md` says what is detected, and how soon.
+/// To notice a mistake, each node takes checksums of its whole state, as a snapshot would restore it.
+/// They include all text and the order of every sequence, but not the order within a map or set. A type
+/// counts as a set if its name ends in `Set`. They also reveal a changed type that the shapes do not show.
+///
+/// | Finding | What happens |
+/// |---|---|
+/// | A follower's state differs from the leader's | It takes a copy of the leader's, and its reads wait until then. It keeps voting and storing entries. If it is elected meanwhile, it hands over, and keeps its state only if no other voter can lead |
+/// | The copy has another checksum there too | The two hosts only write equal values differently, as in different time zones. They stop comparing until one restarts |
+/// | A replay gives another state than the last run had | `start` fails with `NodeError::OtherState`. If the structure of the state has changed, as with a new variant, the node takes a copy instead |
+///
+/// The leader's state counts, because clients have seen its responses. If that leader stops before the
+/// difference is noticed, the next leader's counts, even if it contradicts a response. The follower and
+/// the leader report a difference for ten minutes. Repeated copies take less than half of the leader's link.
+///
+/// A checksum clones, encodes and decodes the state, so it needs as much memory as a snapshot. If it takes
+/// more than 40 ms, the next one comes after 25 to 50 times as long. These differences are not detected:
+///
+/// * Those in a field with `#[serde(skip)]` or in a response alone, and those that are overwritten before
+///   the next checksum.
+/// * Those in a state whose encoding varies, such as a `HashMap` that is written as a sequence or as text.
+/// * Those between members whose states have different structures, until the rollout has ended.
+/// * Those in a replay after the last checksum before a crash.
+/// * Those between members whose state takes over a second to clone, or in a chain a quarter of a lease.
 ///
 /// # Depth of values
 ///
