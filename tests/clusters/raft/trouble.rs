@@ -181,7 +181,7 @@ fn a_shutdown_logs_no_error_while_the_others_write() {
         for id in 1..=3 {
             let (stopping, mut writers) = (nodes.pop_front().unwrap(), JoinSet::new());
             stopping.submit(&1).await.unwrap();
-            for node in nodes.iter().cloned() {
+            for node in nodes.clone() {
                 writers.spawn(async move { while node.submit(&1).await.is_ok() {} });
             }
             stopping.submit(&1).await.unwrap();

@@ -201,7 +201,8 @@ fn clocks_begin_at_the_systems_time_and_agree_however_long_the_setup_takes() {
     std::thread::park_timeout(DELAY);
     let second = world.block_on(client, async { Instant::now() });
     assert!(first.max(second) - first.min(second) < MILLISECOND);
-    let deadline = Instant::from_std(std::time::Instant::now() + SECOND);
+    // Outside a task, this reads the clock of `std`.
+    let deadline = Instant::now() + SECOND;
     let slept = world.block_on(client, async move {
         timeout_at(deadline, sleep(SECOND / 2)).await
     });
