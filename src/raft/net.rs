@@ -485,8 +485,10 @@ impl<C: NetTypes> RaftNet<C> {
 
     /// Ends the requests of peers, and all [`RaftNet::until_closing`], before the node stops Raft. openraft
     /// logs an error for each call that it can no longer answer.
-    pub(crate) fn begin_closing(&self) {
+    pub(crate) async fn end_calls(&self) {
         self.shared.is_closing.send_replace(true);
+        // Each holds a receiver, and may be running on another thread.
+        self.shared.is_closing.closed().await;
     }
 
     /// Runs work that calls Raft, unless the node is closing.

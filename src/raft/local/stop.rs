@@ -101,7 +101,7 @@ impl<C: BasicTypes> LocalNode<C> {
     /// Raft stops once the node is dropped.
     pub async fn shutdown(&self) -> Closing {
         self.hand_over().await;
-        self.net.begin_closing();
+        self.net.end_calls().await;
         // `failure` has the cause of an unclean end.
         let _ = self.raft.shutdown().await;
         self.stopped().await;

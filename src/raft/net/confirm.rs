@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::ServerState;
-use openraft::errors::{ForwardToLeader, QuorumNotEnough, RaftError};
+use openraft::errors::{Fatal, ForwardToLeader, QuorumNotEnough, RaftError};
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::StoredMembershipOf;
 use openraft::vote::RaftLeaderId;
@@ -48,7 +48,8 @@ impl<C: NetTypes> RaftNet<C> {
             let (vote, committed) = (state.vote_ref().clone(), state.local_committed().cloned());
             (state.server_state.is_leader(), vote, committed, membership)
         });
-        let (is_leader, vote, committed, membership) = state.await?;
+        let state = self.until_closing(state).await;
+        let (is_leader, vote, committed, membership) = state.unwrap_or(Err(Fatal::Stopped))?;
         if !is_leader {
             let forward = raft
                 .as_leader()
