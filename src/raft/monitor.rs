@@ -6,12 +6,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{LogIdOf, WatchReceiverOf};
 use openraft::vote::RaftLeaderId;
-use openraft::{Instant, Raft, ServerState};
-use tokio::sync::watch;
+use openraft::{Instant, Raft, RaftState, ServerState};
+use tokio::sync::{oneshot, watch};
 
 use crate::types::StandardTypes;
 
@@ -149,6 +150,21 @@ pub fn since_quorum<C: StandardTypes>(
         ServerState::Leader if voters.all(|id| *id == server.id) => Some(Duration::ZERO),
         ServerState::Leader => data.last_quorum_acked.map(|at| at.elapsed()),
         _ => None,
+    }
+}
+
+/// Like `Raft::with_raft_state`, which logs an error if it is cancelled.
+pub(crate) async fn read_state<C: StandardTypes, T: Send + 'static>(
+    raft: &Raft<C, impl RaftStateMachine<C>>,
+    read: impl FnOnce(&RaftState<C>) -> T + Send + 'static,
+) -> Result<T, Fatal<C>> {
+    let (sender, result) = oneshot::channel();
+    raft.external_request(|state| drop(sender.send(read(state))))
+        .await?;
+    match result.await {
+        Ok(result) => Ok(result),
+        // Raft has stopped, and a further call returns the cause.
+        Err(_) => raft.is_initialized().await.and(Err(Fatal::Stopped)),
     }
 }
 

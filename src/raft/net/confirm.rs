@@ -18,7 +18,7 @@ use openraft::vote::RaftLeaderId;
 use tokio::time::timeout;
 
 use super::RaftNet;
-use crate::monitor::Monitor;
+use crate::monitor::{Monitor, read_state};
 use crate::net::reads::{Confirmed, ReadBatcher, ReadError};
 use crate::timing::elections::is_quorum;
 use crate::types::{NetTypes, NodeAddr, RaftOf};
@@ -43,7 +43,7 @@ impl<C: NetTypes> RaftNet<C> {
         if monitor.server().state == ServerState::Leader {
             let _ = timeout(self.quorum_timeout(), monitor.own_commit()).await;
         }
-        let state = raft.with_raft_state(|state| {
+        let state = read_state(raft, |state| {
             let membership = state.membership_state.effective().clone();
             let (vote, committed) = (state.vote_ref().clone(), state.local_committed().cloned());
             (state.server_state.is_leader(), vote, committed, membership)

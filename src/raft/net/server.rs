@@ -26,6 +26,7 @@ use self::group::{Group, Protection};
 pub use self::running::RaftServer;
 use crate::admission::decision::IdentityRecord;
 use crate::admission::history::EncodedId;
+use crate::monitor::read_state;
 use crate::net::large_requests::LargeRequests;
 use crate::net::settings::Settings;
 use crate::net::{Shared, until_set};
@@ -301,7 +302,7 @@ impl<C: NetTypes> RaftService<C> {
         let (group, ()) = self.admitted_request(peer, body)?;
         let sender = Postcard.decode::<C::NodeId>(&peer.node);
         let sender = sender.map_err(|error| Fault::new(FaultKind::Malformed, error))?;
-        let removal = group.raft.with_raft_state(move |state| {
+        let removal = read_state(&group.raft, move |state| {
             let members = state.membership_state.committed();
             let entry = members.log_id().clone();
             entry.filter(|_| members.membership().get_node(&sender).is_none())

@@ -12,6 +12,7 @@ use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, Instant, Raft};
 
+use crate::monitor::read_state;
 use crate::types::StandardTypes;
 
 /// What is added to a lease that openraft must not enforce.
@@ -41,7 +42,7 @@ pub async fn handle_vote<C: StandardTypes>(
     mut request: VoteRequest<C>,
 ) -> Result<VoteResponse<C>, RaftError<C>> {
     if let Some(lease) = replaced_lease(raft.config()) {
-        let released = raft.with_raft_state(move |state| {
+        let released = read_state(raft, move |state| {
             let has_ended = (state.vote_last_modified()).is_none_or(|at| at.elapsed() > lease);
             // A leader steps down for any later term, so its refusal would only delay the election.
             (has_ended || state.server_state.is_leader()).then(|| state.vote_ref().clone())

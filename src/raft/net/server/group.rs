@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::follower::Follower;
 use crate::admission::identify::Identifier;
 use crate::admission::refusal::RefusalCause;
-use crate::monitor::Monitor;
+use crate::monitor::{Monitor, read_state};
 use crate::timing::elections::BuiltinElectionsOff;
 use crate::types::{NetTypes, RaftOf};
 use crate::wire::{Fault, FaultKind};
@@ -120,10 +120,7 @@ impl<C: NetTypes> Group<C> {
             return Ok(());
         }
         // A deposed leader's log may legitimately differ, and openraft rejects its request.
-        let ours = self
-            .raft
-            .with_raft_state(|state| state.vote_ref().clone())
-            .await;
+        let ours = read_state(&self.raft, |state| state.vote_ref().clone()).await;
         if !ours.is_ok_and(|ours| *vote >= ours) {
             return Ok(());
         }

@@ -14,6 +14,7 @@ use openraft::type_config::alias::SnapshotMetaOf;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter};
 
 use super::{RaftService, fatal};
+use crate::monitor::read_state;
 use crate::types::{NetTypes, ReceiveSnapshot};
 use crate::wire::{Fault, FaultKind, HEADER_BYTES, META_BYTES_MAX, TRAILER_BYTES, Trailer};
 
@@ -89,7 +90,7 @@ impl<C: NetTypes> RaftService<C> {
             .decode::<(C::Vote, SnapshotMetaOf<C>)>(&meta)
             .map_err(|error| Fault::new(FaultKind::Malformed, error))?;
         self.check_vote(peer, &vote)?;
-        let ours = raft.with_raft_state(|state| state.vote_ref().clone());
+        let ours = read_state(raft, |state| state.vote_ref().clone());
         let ours = ours
             .await
             .map_err(|error| Fault::new(FaultKind::Fatal, error))?;

@@ -12,7 +12,7 @@ use openraft::type_config::alias::{LogIdOf, StoredMembershipOf};
 use openraft::vote::RaftLeaderId;
 use openraft::{Config, Instant, Raft, Vote};
 
-use crate::monitor::since_quorum;
+use crate::monitor::{read_state, since_quorum};
 use crate::timing::latency::EXTENSION_FACTOR;
 use crate::timing::lease::lease_of;
 use crate::types::StandardTypes;
@@ -69,22 +69,21 @@ pub(super) struct View<C: StandardTypes> {
 
 impl<C: StandardTypes> View<C> {
     pub(super) async fn of(raft: &Raft<C, impl RaftStateMachine<C>>) -> Result<Self, Fatal<C>> {
-        let (vote, since_contact, is_leader, membership, committed) = raft
-            .with_raft_state(|state| {
-                let since_contact = state
-                    .vote_last_modified()
-                    .map(|since_contact| since_contact.elapsed());
-                let is_leader = state.server_state.is_leader();
-                let membership = state.membership_state.effective().clone();
-                (
-                    state.vote_ref().clone(),
-                    since_contact,
-                    is_leader,
-                    membership,
-                    state.membership_state.committed().clone(),
-                )
-            })
-            .await?;
+        let (vote, since_contact, is_leader, membership, committed) = read_state(raft, |state| {
+            let since_contact = state
+                .vote_last_modified()
+                .map(|since_contact| since_contact.elapsed());
+            let is_leader = state.server_state.is_leader();
+            let membership = state.membership_state.effective().clone();
+            (
+                state.vote_ref().clone(),
+                since_contact,
+                is_leader,
+                membership,
+                state.membership_state.committed().clone(),
+            )
+        })
+        .await?;
         let data = raft.data_metrics().borrow_watched().clone();
         let since_quorum = since_quorum(&raft.server_metrics().borrow_watched(), &data);
         let id = raft.node_id().clone();
