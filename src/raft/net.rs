@@ -240,6 +240,7 @@ impl<C: NetTypes> RaftNetBuilder<C> {
             log_failure: log_failure.unwrap_or_default(),
             latency,
             has_stopped: watch::Sender::new(false),
+            is_closing: watch::Sender::new(false),
             addresses: Mutex::new(BTreeMap::new()),
             awaited: Mutex::default(),
             guard: Mutex::new(QuorumGuard::new(self.settings.election_max)),
@@ -328,7 +329,8 @@ impl<C: NetTypes> RaftNetBuilder<C> {
 ///
 /// A leader stops sending, so that the others elect a new one, if its [log](RaftNetBuilder::log) has
 /// completed no write for three maximum election timeouts, plus four times as long as a quorum of the
-/// other voters needs for a sync. Without such a quorum, it keeps leading.
+/// other voters needs for a sync. Without such a quorum, it keeps leading. After 5 s, if only voters that it
+/// cannot reach are missing from one, it pauses for an election every few seconds, in case the others reach them.
 ///
 /// # Snapshots
 ///
@@ -388,6 +390,12 @@ pub(super) struct Shared<C: NetTypes> {
     latency: Arc<Latency>,
     /// Whether the Raft that this network serves has stopped.
     has_stopped: watch::Sender<bool>,
+    /// Whether its node is about to stop it.
+    is_closing: watch::Sender<bool>,
+}
+
+async fn until_set(flag: &watch::Sender<bool>) {
+    drop(flag.subscribe().wait_for(|it| *it).await);
 }
 
 fn header<C: NetTypes>(settings: &Settings) -> Header {
@@ -472,13 +480,30 @@ impl<C: NetTypes> RaftNet<C> {
             ));
             (identifier, task)
         });
-        RaftService::new(
-            shared.settings.clone(),
-            shared.latency.clone(),
-            raft,
-            protection,
-            shared.follower.clone(),
-        )
+        RaftService::new(shared, raft, protection)
+    }
+
+    /// Ends the requests of peers, and all [`RaftNet::until_closing`], before the node stops Raft. openraft
+    /// logs an error for each call that it can no longer answer.
+    pub(crate) async fn end_calls(&self) {
+        self.shared.is_closing.send_replace(true);
+        // Each holds a receiver, and may be running on another thread.
+        self.shared.is_closing.closed().await;
+    }
+
+    /// Runs work that calls Raft, unless the node is closing.
+    pub(crate) fn until_closing<F: Future>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = Option<F::Output>> + use<C, F> {
+        let is_closing = self.shared.is_closing.clone();
+        async move {
+            tokio::select! {
+                biased;
+                () = until_set(&is_closing) => None,
+                output = work => Some(output),
+            }
+        }
     }
 
     /// Serves Raft requests on a listener until the returned server is shut down or dropped.

@@ -11,14 +11,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::ServerState;
-use openraft::errors::{ForwardToLeader, QuorumNotEnough, RaftError};
+use openraft::errors::{Fatal, ForwardToLeader, QuorumNotEnough, RaftError};
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::StoredMembershipOf;
 use openraft::vote::RaftLeaderId;
 use tokio::time::timeout;
 
 use super::RaftNet;
-use crate::monitor::Monitor;
+use crate::monitor::{Monitor, read_state};
 use crate::net::reads::{Confirmed, ReadBatcher, ReadError};
 use crate::timing::elections::is_quorum;
 use crate::types::{NetTypes, NodeAddr, RaftOf};
@@ -43,12 +43,13 @@ impl<C: NetTypes> RaftNet<C> {
         if monitor.server().state == ServerState::Leader {
             let _ = timeout(self.quorum_timeout(), monitor.own_commit()).await;
         }
-        let state = raft.with_raft_state(|state| {
+        let state = read_state(raft, |state| {
             let membership = state.membership_state.effective().clone();
             let (vote, committed) = (state.vote_ref().clone(), state.local_committed().cloned());
             (state.server_state.is_leader(), vote, committed, membership)
         });
-        let (is_leader, vote, committed, membership) = state.await?;
+        let state = self.until_closing(state).await;
+        let (is_leader, vote, committed, membership) = state.unwrap_or(Err(Fatal::Stopped))?;
         if !is_leader {
             let forward = raft
                 .as_leader()

@@ -172,6 +172,27 @@ fn a_server_may_wait_for_a_signal() {
     assert_eq!(pinged.unwrap(), 2 * DELAY);
 }
 
+#[cfg(unix)]
+#[test]
+fn large_worlds_run_beside_each_other_with_few_descriptors() {
+    const IS_CHILD: &str = "AQUEDUCT_TEST_IS_CHILD";
+    if std::env::var_os(IS_CHILD).is_none() {
+        let mut child = std::process::Command::new("sh");
+        child.args(["-c", r#"ulimit -n 128 && exec "$0" --exact "$1""#]);
+        child.arg(std::env::current_exe().unwrap());
+        child.arg(std::thread::current().name().unwrap());
+        let output = child.env(IS_CHILD, "1").output().unwrap();
+        let output = String::from_utf8_lossy(&output.stdout);
+        return assert!(output.contains("ok. 1 passed"), "{output}");
+    }
+    for world in &mut [1, 2, 3, 4].map(|it| World::new(seed(it))) {
+        for number in 0..40 {
+            let host = world.add_host(&format!("host {number}"));
+            world.block_on(host, async { sleep(DELAY).await });
+        }
+    }
+}
+
 /// Sends a byte that depends on how often this has run, and returns that count.
 fn unsteady_runs(step: u8) -> u8 {
     let mut runs = 0;
@@ -285,6 +306,7 @@ fn the_panic_of_a_detached_task_fails_the_run() {
 #[should_panic(expected = "seed 5: at 1.001000s, a task of host \"server\" panicked")]
 fn the_panic_of_detached_blocking_work_fails_the_run() {
     let (mut world, _, server) = two_hosts(5, Link::new());
+    world.set_blocking_wait(60 * SECOND);
     world.start(server, async || {
         sleep(SECOND).await;
         tokio::task::spawn_blocking(|| panic!("as planned"));
