@@ -12,7 +12,7 @@ local TYPES = {
 }
 local RESETS = {
     [0] = "aborted", [1] = "refused", [2] = "unread", [3] = "protocol", [4] = "unsupported",
-    [5] = "resources", [6] = "timed out", [7] = "mode", [8] = "name required",
+    [5] = "resources", [6] = "timed out", [7] = "mode",
 }
 local OPTIONS = {
     [0] = "PAD", [2] = "TOKEN", [3] = "MAX_ACK_DELAY", [4] = "IDLE_TIMEOUT", [5] = "DGRAM_MAX",

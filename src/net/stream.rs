@@ -234,12 +234,7 @@ impl Stream {
     /// The peer sees `code` in [`Info::reset_code`]. Codes below 256 are reserved and are sent as
     /// 0.
     pub fn abort(&self, code: u16) {
-        self.reset(ResetCode::from_application(code));
-    }
-
-    /// Like [`Stream::abort`], with any code.
-    #[doc(hidden)]
-    pub fn reset(&self, code: ResetCode) {
+        let code = ResetCode::from_application(code);
         self.conn().with(|state, _| state.connection().abort(code));
         self.conn().wake_all();
     }

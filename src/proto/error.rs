@@ -33,8 +33,6 @@ impl ResetCode {
     pub const TIMED_OUT: ResetCode = ResetCode(6);
     /// A plaintext SYN reached a secure listener.
     pub const MODE: ResetCode = ResetCode(7);
-    /// The server is a tunnel whose targets all have names, and the client named none.
-    pub const NAME_REQUIRED: ResetCode = ResetCode(8);
     /// The first code available to applications.
     pub const APPLICATION: u16 = 256;
 
@@ -69,7 +67,6 @@ impl fmt::Display for ResetCode {
             Self::RESOURCES => "resource limit exceeded",
             Self::TIMED_OUT => "user timeout",
             Self::MODE => "secure mode required",
-            Self::NAME_REQUIRED => "the tunnel server has no --to without a name",
             ResetCode(Self::APPLICATION..) => "defined by the application",
             _ => "reserved",
         };

@@ -111,9 +111,7 @@ fn client_of_version_1_reaches_only_the_unnamed_target() {
         stream.info().reset_code
     };
     let (server, udp) = serve(format!("--to a={to}"));
-    assert_eq!(refusal(udp, Config::new(), request), Some(8));
-    let error = Stream::connect(udp).and_then(|mut it| it.read(&mut [0]));
-    assert!((error.unwrap_err().to_string()).contains("has no --to without a name"));
+    assert_eq!(refusal(udp, Config::new(), request), Some(258));
     server.wait_for("there is no --to without a name");
     let version_2 = Config::new().with_datagram_max(2);
     assert_eq!(refusal(udp, version_2, b"GET / HTTP/1.1"), Some(263));

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::TcpMode;
-use aqueduct::error::ResetCode;
 use aqueduct::tokio::{Listener, Stream};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -224,11 +223,11 @@ impl Services {
 
     fn target(&self, name: &ServiceName, remote: &Stream) -> Result<&Target, Error> {
         self.targets.get(name).ok_or_else(|| {
-            // A program of the library can explain only the transport's own codes.
-            match request::is_supported(remote) {
-                Ok(true) => remote.abort(pipe::UNKNOWN_TARGET),
-                _ => remote.blocking().reset(ResetCode::NAME_REQUIRED),
-            }
+            // A client of version 1 reports only the reset codes that it knows.
+            remote.abort(match request::is_supported(remote) {
+                Ok(true) => pipe::UNKNOWN_TARGET,
+                _ => pipe::NO_TARGET,
+            });
             Error::new(Code::Connect, format!("refused: there is no --to {name}"))
         })
     }
