@@ -1,8 +1,9 @@
-//! Gives a new thread the scheduling of its process, which is that of the main thread.
+//! Lifts a new thread to the scheduling of its process, which is that of the main thread.
 //!
 //! On Linux, a thread inherits these settings from the thread that starts it. That is whichever
 //! caller first needed it, although it then serves all others. A setting is changed only if it
-//! differs, because a seccomp filter may forbid the change.
+//! is worse than the main thread's. That one may do background work, and a seccomp filter may forbid
+//! the change.
 
 use rustix::process::{getpid, getpriority_process, setpriority_process};
 use rustix::thread::{CpuSet, gettid, sched_getaffinity, sched_setaffinity};
@@ -11,15 +12,17 @@ use thread_priority::{
     set_thread_priority_and_policy, thread_native_id, thread_schedule_policy,
 };
 
-/// Resets the calling thread's CPUs, policy and nice value, as far as it has the privilege.
+/// Lifts the calling thread's CPUs, policy and nice value, as far as it has the privilege.
 pub(super) fn reset() {
-    let Ok(nice) = getpriority_process(Some(getpid())) else {
+    let [Ok(own), Ok(main)] = [gettid(), getpid()].map(|it| getpriority_process(Some(it))) else {
         return;
     };
+    let nice = own.min(main);
     let _ = add_cpus();
     let normal = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Other);
+    let is_lower = |it| matches!(it, ThreadSchedulePolicy::Normal(_)) && it != normal;
     // In this order, an ordinary thread opens no file, which could take the last free descriptor.
-    if thread_schedule_policy().is_ok_and(|it| it != normal) && is_main_normal() == Some(true) {
+    if thread_schedule_policy().is_ok_and(is_lower) && is_main_normal() == Some(true) {
         // The call also sets a nice value. The lowest one either fails or can be raised again.
         let _ = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Max, normal);
     }

@@ -1,7 +1,7 @@
 //! Starts the library's threads.
 //!
-//! They block all signals except those for faults and profiling. On Linux, they take the scheduling
-//! of the process, and not that of their caller.
+//! They block all signals except those for faults and profiling. On Linux, their scheduling is
+//! no worse than that of the process, whatever their caller's is.
 //!
 //! | Thread | Purpose |
 //! |---|---|
@@ -29,7 +29,7 @@ pub(crate) fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> io::Re
         .map_err(|error| io::Error::other(format!("cannot start a thread: {error}")))
 }
 
-/// Gives the calling thread the scheduling of its process, as far as the system allows.
+/// Lifts the calling thread to the scheduling of its process, as far as the system allows.
 pub fn reset_scheduling() {
     #[cfg(all(target_os = "linux", not(model)))]
     super::scheduling::reset();
