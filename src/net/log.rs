@@ -1,7 +1,7 @@
 //! Emits the library's `tracing` events on a thread of their own, `aqueduct-log`.
 //!
 //! Nothing waits for that thread, so a subscriber may block, panic or use a stream. The thread runs
-//! only while events are queued.
+//! only while events are queued. Each event keeps the subscriber and the span in which it arose.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aqueduct_proto::internal::{LogEvent, set_log_sink};
 use tracing::subscriber::NoSubscriber;
-use tracing::{Dispatch, dispatcher};
+use tracing::{Dispatch, Span, dispatcher};
 
 use crate::runtime::sys::{lock, process, spawn};
 
@@ -55,6 +55,8 @@ impl Log {
 
     fn push(&'static self, event: LogEvent) {
         let subscriber = dispatcher::get_default(Dispatch::clone);
+        let span = Span::current();
+        let event = Box::new(move || span.in_scope(event));
         let mut queue = self.queue();
         match queue.events.len() < EVENTS_MAX {
             true => queue.events.push_back((subscriber, event)),

@@ -72,6 +72,25 @@ fn serve_beside_subscriber() {
     open();
 }
 
+#[test]
+fn event_keeps_the_subscriber_and_the_span_of_its_caller() {
+    isolated(|| with_watchdog(connect_in_a_span));
+}
+
+fn connect_in_a_span() {
+    let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+    let (collector, log) = io::pipe().expect("descriptors");
+    let subscriber = tracing_subscriber::fmt().with_writer(std::sync::Arc::new(log));
+    let config = Config::new().with_traces(Traces::new(|_| Err(io::Error::other("no space"))));
+    let _stream = tracing::subscriber::with_default(subscriber.finish(), || {
+        let _span = tracing::info_span!("request_17").entered();
+        Stream::connect_with(listener.local_addr().expect("bound"), &config).expect("a listener")
+    });
+    let mut lines = BufReader::new(collector).lines().map_while(Result::ok);
+    let line = lines.find(|it| it.contains("no space")).expect("a warning");
+    assert!(line.contains("request_17"), "{line}");
+}
+
 fn has_log_thread() -> bool {
     let mut tasks = std::fs::read_dir("/proc/self/task")
         .into_iter()
