@@ -349,9 +349,6 @@ impl Config {
     /// then also wait until the client has been silent for 20 s, or for a third more than the
     /// interval of idle probes, because its NAT may have lost its table. Over TCP, the time applies
     /// to refused connections, and its default is 30 s unless the peer sent a FIN.
-    ///
-    /// A single error suffices if the peer is silent for this time both before and after it, and for
-    /// 30 s in all.
     #[must_use]
     pub fn with_unreachable_timeout(mut self, timeout: Duration) -> Self {
         self.unreachable_timeout = Some(timeout);

@@ -543,7 +543,6 @@ impl Reach {
             peer_may_fall_back: cx.is.peer_has_tcp && self.routing.has_carrier(Carrier::Accepted),
             has_moved: self.routing.path.has_just_changed(cx.is.now),
             heard_at: self.progress.heard_at,
-            silent_since: self.silent_since(),
             is_searching: self.routing.is_displaced(),
         };
         // The closed port of a trial says nothing about the peer's other connections.

@@ -125,10 +125,11 @@ fn reload_at_either_end_of_a_long_outage_ends_no_connection() {
 }
 
 #[test]
-fn error_within_a_silence_ends_a_connection_only_after_thirty_seconds() {
-    for (after, failure) in [(15, None), (25, Some(CloseReason::Gone))] {
-        let (pair, key) = upload_across_a_reload(secs(10), secs(3), secs(after));
-        assert_eq!(pair.sim.report(key).failure, failure);
+fn reload_in_the_middle_of_a_long_outage_ends_no_connection() {
+    for (reload, after) in (1..=5).flat_map(|it| [15, 25, 300].map(|after| (it, after))) {
+        let (pair, key) = upload_across_a_reload(secs(10), secs(reload), secs(after));
+        assert_eq!(pair.sim.report(key).failure, None, "{reload} s, {after} s");
+        assert!(pair.sim.is_delivered(key));
     }
 }
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use aqueduct::sim::apps::{Echo, Requests, Responder};
-use aqueduct::sim::{Fate, Link, Sim, seed};
+use aqueduct::sim::{Fate, Link, Rejecter, Sim, seed};
 use aqueduct::{Config, TcpMode};
 use aqueduct_testkit::tier;
 
@@ -117,8 +117,7 @@ fn few_icmp_errors_end_all_connections_to_a_killed_server() {
     assert!(keys.iter().all(|key| sim.is_closed(*key)));
 }
 
-/// Lets each of `count` processes send a request after `fail`, and expects all to fail in `time`.
-fn expect_all_to_notice(count: u32, config: &Config, fail: fn(&mut Crowd), time: Duration) {
+fn processes(count: u32, config: &Config) -> Crowd {
     let shape = Shape {
         clients: Clients::Separate,
         count,
@@ -126,7 +125,12 @@ fn expect_all_to_notice(count: u32, config: &Config, fail: fn(&mut Crowd), time:
         rate_bits: 1_000_000_000,
         has_failover: true,
     };
-    let mut crowd = Crowd::connect(seed(1), config, shape);
+    Crowd::connect(seed(1), config, shape)
+}
+
+/// Lets each of `count` processes send a request after `fail`, and expects all to fail in `time`.
+fn expect_all_to_notice(count: u32, config: &Config, fail: fn(&mut Crowd), time: Duration) {
+    let mut crowd = processes(count, config);
     fail(&mut crowd);
     let Crowd { mut sim, keys, .. } = crowd;
     let begin = sim.now();
@@ -147,13 +151,66 @@ fn many_processes_notice_a_restarted_server_at_once() {
 
 /// The server's host sends one error per second for all of them together.
 #[test]
-fn one_icmp_error_each_tells_many_processes_of_a_killed_server() {
+fn sparse_icmp_errors_tell_many_processes_of_a_killed_server() {
     let kill = |crowd: &mut Crowd| {
         crowd.sim.limit_icmp(crowd.server, secs(1));
         crowd.sim.kill(crowd.server);
     };
     for config in [Config::new(), secure()] {
-        expect_all_to_notice(60, &config, kill, secs(180));
+        expect_all_to_notice(60, &config, kill, secs(480));
+    }
+}
+
+/// Expects all processes to outlast an outage in which a firewall rejects `flaps` times for `reload`.
+fn expect_all_to_outlast(count: u32, limit: Duration, flaps: u32, reload: Duration) {
+    for config in [Config::new(), secure()] {
+        let mut crowd = processes(count, &config);
+        let (server, period) = (crowd.server, secs(20));
+        crowd.sim.limit_icmp(server, limit);
+        crowd.sim.pause(server, period * (flaps + 2));
+        crowd.start(secs(1), secs(1), secs(2));
+        for _ in 0..flaps {
+            crowd.sim.run_for(period);
+            crowd.sim.reject(server, Rejecter::Host, reload);
+        }
+        crowd.sim.run_for(period * 3);
+        crowd.finish();
+    }
+}
+
+/// A host that has been quiet has errors to spare.
+#[test]
+fn client_outlasts_a_firewall_that_keeps_flapping_in_an_outage() {
+    for reload in 1..=5 {
+        expect_all_to_outlast(1, Duration::ZERO, 20, secs(reload));
+    }
+}
+
+#[test]
+fn processes_that_share_the_errors_outlast_three_reloads_in_an_outage() {
+    for (count, reload) in [1, 2, 4, 16].into_iter().flat_map(|it| [(it, 1), (it, 5)]) {
+        expect_all_to_outlast(count, secs(1), 3, secs(reload));
+    }
+}
+
+/// Each UNKNOWN may be forged, and the connections pass them on to each other.
+#[test]
+fn secure_connections_wait_900_ms_for_their_real_peer() {
+    for count in [1, 2, 20] {
+        let Crowd {
+            mut sim,
+            server,
+            keys,
+            ..
+        } = crowd(count, &secure());
+        sim.restart(server);
+        for key in &keys {
+            assert_eq!(sim.with(*key, |io| io.write(b"request")), Some(Ok(7)));
+        }
+        sim.run_for(ms(900));
+        assert!(!keys.iter().any(|key| sim.is_closed(*key)), "of {count}");
+        sim.run_for(ms(500));
+        assert!(keys.iter().all(|key| sim.is_closed(*key)), "of {count}");
     }
 }
 

@@ -78,7 +78,9 @@ impl Connection {
     pub(crate) fn take_absence(&mut self) -> Option<(PeerId, Absence)> {
         let absence = self.reach.take_absence()?;
         let peer = match absence {
-            Absence::PortClosed | Absence::Forgotten => self.ids.peer_process()?,
+            Absence::PortClosed | Absence::Forgotten | Absence::Displaced => {
+                self.ids.peer_process()?
+            }
             Absence::Refused | Absence::Unreachable(_) => PeerId::Address(self.remote()),
         };
         Some((peer, absence))

@@ -45,6 +45,14 @@ pub(crate) struct Unknown {
     pub sent_at: Option<Time>,
 }
 
+impl Unknown {
+    /// Returns whether it names a process other than the peer. Without names, a search could not tell
+    /// a pool from a restart.
+    pub(super) fn names_another(&self) -> bool {
+        !self.is_from_peer && self.incarnation != 0
+    }
+}
+
 /// A read-only view of the connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Situation {

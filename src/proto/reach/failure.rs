@@ -4,7 +4,6 @@
 //! |---|---|---|
 //! | UNKNOWN | A balancer; in secure mode, a forgery | A client's search; in secure mode, four probes |
 //! | ICMP port unreachable | A firewall's reload | The unreachable timeout |
-//! | One such error in a silence | A reload during an outage | 30 s of silence; see [`last_probes`] |
 //! | A FIN on the link, and no new link | A restart | The unreachable timeout |
 //! | Only resets of links | A firewall | 30 s, or a chosen unreachable timeout |
 //! | Silence | Anything | The user, idle or keep-alive timeout |
@@ -21,7 +20,6 @@
 //! only once the carrier in use has ended.
 
 mod absence;
-mod last_probes;
 mod suspicion;
 mod timeouts;
 
@@ -30,9 +28,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::absence::{Absence, PeerId};
-use self::last_probes::LastProbes;
 pub(super) use self::suspicion::Source;
-use self::suspicion::{SHARED_DELAY_MAX, Suspicion};
+use self::suspicion::{SHARED_DELAY_MAX, Sparse, Suspicion};
 use self::timeouts::{Timeouts, TimerAction};
 use super::carrier::LinkError;
 use super::context::{Action, Context, Situation, Stage};
@@ -77,8 +74,6 @@ pub(super) struct Excuses {
     pub has_moved: bool,
     /// When the peer was last heard. An idle one sends nothing until its next probe.
     pub heard_at: Time,
-    /// Since when the peer has left probes unanswered.
-    pub silent_since: Option<Time>,
     /// This client has had an UNKNOWN from another process, and still searches for its server.
     pub is_searching: bool,
 }
@@ -98,7 +93,8 @@ pub(super) struct Failure {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Record {
     suspicion: Option<Suspicion>,
-    last_probes: Option<LastProbes>,
+    /// What the suspicions that have lapsed leave to the next.
+    sparse: Option<Sparse>,
     /// The latest routing error, which replaces `TimedOut` if the user timeout expires.
     soft_error: Option<Unreachable>,
     /// The error of another connect to the same address.
@@ -242,21 +238,12 @@ impl Failure {
         }
         let limit = match absence {
             Absence::PortClosed => self.icmp_limit(excuses, &cx.is),
-            // Another connection's UNKNOWN may only mean that a balancer has moved its flow.
-            _ if excuses.is_searching || matches!(source, Source::Shared { .. }) => None,
+            _ if absence == Absence::Displaced || excuses.is_searching => None,
             _ => Some(self.limit(Evidence::Unknown, &cx.is)),
         };
         let record = self.record();
-        if absence == Absence::PortClosed && limit.is_some() && record.last_probes.is_none() {
-            let silence = excuses.silent_since;
-            record.last_probes = silence.and_then(|it| LastProbes::after_error(it, &cx.is));
-            // A suspicion's rapid probes would take the errors that other processes wait for.
-            if let (Some(last), None) = (&record.last_probes, &record.suspicion) {
-                cx.timers.set(Timer::Liveness, last.due());
-                return true;
-            }
-        }
-        let suspicion = record.suspicion.get_or_insert(Suspicion::new(cx.is.now));
+        let new = Suspicion::new(cx.is.now, record.sparse);
+        let suspicion = record.suspicion.get_or_insert(new);
         if suspicion.count(source, limit, cx) {
             absence.fail(cx);
         }
@@ -292,21 +279,15 @@ impl Failure {
         !is_exempt && is.now < heard_at + wait
     }
 
-    /// Handles the timer of a suspicion, or of the last probes. Returns true if a probe is due.
+    /// Handles the timer of a suspicion. Returns true if a probe is due.
     pub(super) fn on_suspicion_timer(&mut self, cx: &mut Context<'_>) -> bool {
         let record = self.record();
-        if let Some(last) = (record.last_probes.as_mut()).filter(|it| it.due() <= cx.is.now) {
-            let is_probing = last.on_due(cx);
-            if !is_probing {
-                Absence::PortClosed.fail(cx);
-            }
-            return is_probing;
-        }
-        let has_lapsed = record.suspicion.take_if(|it| !it.on_timer(cx)).is_some();
-        if let (Some(last), None) = (&record.last_probes, &record.suspicion) {
-            cx.timers.set(Timer::Liveness, last.due());
-        }
-        !has_lapsed
+        let wants_probe = (record.suspicion.as_ref()).is_none_or(Suspicion::wants_probe);
+        let Some(lapsed) = record.suspicion.take_if(|it| !it.on_timer(cx)) else {
+            return wants_probe;
+        };
+        record.sparse = lapsed.into_sparse();
+        false
     }
 
     // --- connects ---
@@ -394,7 +375,7 @@ impl Failure {
                 self.on_soft_error(error);
                 return false;
             }
-            Absence::Forgotten => self.limit(Evidence::Unknown, is),
+            Absence::Forgotten | Absence::Displaced => self.limit(Evidence::Unknown, is),
             Absence::PortClosed | Absence::Refused => self.limit(self.lost_link_evidence(), is),
         };
         let least = SWITCH_MIN * u32::from(is.is_secure || !is_only);

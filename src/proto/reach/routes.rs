@@ -337,7 +337,7 @@ impl Routes {
         if self.search.as_ref().is_some_and(|it| it.remote() != remote) {
             self.end_search();
         }
-        let may_search = self.may_probe(is) && !self.is_tcp_only() && !unknown.is_from_peer;
+        let may_search = self.may_probe(is) && !self.is_tcp_only() && unknown.names_another();
         if self.search.is_none() && may_search && !self.suspect(is).is_missed {
             self.search = Some(Box::new(Search::new(remote, unknown, is)));
         }
@@ -359,7 +359,7 @@ impl Routes {
         let is_due = (self.outage.as_ref()).is_some_and(|it| it.earliest_search <= is.now);
         match &mut self.search {
             Some(search) => search.on_answer(unknown),
-            None if may_search && is_valid && is_due && !unknown.is_from_peer => {
+            None if may_search && is_valid && is_due && unknown.names_another() => {
                 self.search = Some(Box::new(Search::new(remote, unknown, is)));
             }
             None => return,

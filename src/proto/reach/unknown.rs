@@ -1,6 +1,6 @@
 //! Decides what an UNKNOWN packet means, and acts on the result of a search.
 //!
-//! | It arrives on | From the peer's process | From another process |
+//! | It arrives on | From the peer's process, or an unnamed one | From another process |
 //! |---|---|---|
 //! | The route in use | The connection is gone | A client searches. If that fails, the connection is gone |
 //! | A trial over UDP | Nothing | A client searches. If that fails, the outage continues |
@@ -43,10 +43,12 @@ impl Reach {
         if via == Carrier::Socket {
             self.routing.on_displaced(unknown, &cx.is);
         }
-        if cx.is.is_secure {
-            self.on_report(Absence::Forgotten, Source::Own(unknown.number), cx);
-        } else if !self.routing.is_displaced() {
-            self.on_certain_absence(Absence::Forgotten, cx);
+        let source = Source::Own(unknown.number);
+        match (cx.is.is_secure, self.routing.is_displaced()) {
+            (true, true) => self.on_report(Absence::Displaced, source, cx),
+            (true, false) => self.on_report(Absence::Forgotten, source, cx),
+            (false, true) => {}
+            (false, false) => self.on_certain_absence(Absence::Forgotten, cx),
         }
         (self.failure).withhold_late_report(unknown.at, unknown.sent_at);
     }

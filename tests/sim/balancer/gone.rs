@@ -3,6 +3,7 @@
 use aqueduct::Config;
 use aqueduct::error::{CloseReason, ResetCode};
 use aqueduct::sim::{Fate, Link, Sim, seed, seeds};
+use aqueduct::time::Time;
 use aqueduct::wire::{self, Kind};
 use aqueduct_testkit::{expect_speed, tier};
 
@@ -65,7 +66,9 @@ fn server_that_has_dropped_the_connection_causes_no_search() {
         let keys = pool.connect(1);
         drop_silently(&mut pool, keys[0]);
         let took = pool.request(&keys, secs(2));
-        assert_eq!((pool.forgotten(&keys), pool.ports(&keys)), (1, 0));
+        // The wait for the real peer in secure mode lasts until an outage's first trial.
+        let trials = u64::from(config.is_secure());
+        assert_eq!((pool.forgotten(&keys), pool.ports(&keys)), (1, trials));
         assert!(config.is_secure() || took == RTT);
     }
 }
@@ -151,35 +154,34 @@ fn stream_of_an_endpoint_fails_at_once_at_another_server() {
     assert_eq!(pool.forgotten(&keys), 1);
 }
 
-/// Release 0.3.0 sends such packets. All its servers then count as one.
+/// Release 0.3.0 sends such packets, and only ten per second to a network.
 #[test]
-fn unknown_without_an_incarnation_gets_one_round() {
-    for (servers, survives) in [(1, false), (3, true), (16, false)] {
-        let mut pool = Pool::with(seed(1), servers, &Config::new(), 0.0, Sim::add_balancer);
-        for server in &pool.servers {
-            pool.sim
-                .filter(*server, pool.client, |it| match it.packet() {
-                    Some(packet) if packet.kind() == Kind::Unknown => {
-                        let (mut bytes, pn) =
-                            ([0; 64], wire::PacketNumber::new(packet.pn.get().into()));
-                        let len =
-                            wire::PacketBuilder::new(&mut bytes, Kind::Unknown, packet.dcid, pn)
-                                .finish();
-                        Fate::Replace(bytes[..len].to_vec())
-                    }
-                    _ => Fate::Pass,
-                });
-        }
-        let keys = pool.connect(1);
-        match servers {
-            1 => pool.sim.restart(pool.servers[0]),
-            _ => pool.apply(Event::LostTable),
-        }
-        pool.request(&keys, RTT * if survives { 5 } else { 2 });
+fn unknown_without_an_incarnation_starts_no_search_and_ends_all_streams() {
+    for (config, count) in modes()
+        .into_iter()
+        .flat_map(|it| [(it.clone(), 1), (it, 100)])
+    {
+        let mut pool = Pool::new(seed(1), 1, &config);
+        let keys = pool.connect(count);
+        let mut full_at = Time::ZERO;
+        pool.sim.filter(pool.servers[0], pool.client, move |it| {
+            let Some(packet) = it.packet().filter(|it| it.kind() == Kind::Unknown) else {
+                return Fate::Pass;
+            };
+            if full_at >= it.now + secs(1) {
+                return Fate::Drop;
+            }
+            full_at = full_at.max(it.now) + ms(100);
+            let (mut bytes, pn) = ([0; 64], wire::PacketNumber::new(packet.pn.get().into()));
+            let len = wire::PacketBuilder::new(&mut bytes, Kind::Unknown, packet.dcid, pn).finish();
+            Fate::Replace(bytes[..len].to_vec())
+        });
+        pool.sim.restart(pool.servers[0]);
+        let took = pool.request(&keys, secs(3));
         assert_eq!(
-            (pool.answered(&keys) == 1, pool.forgotten(&keys) == 0),
-            (survives, survives)
+            (pool.forgotten(&keys), pool.ports(&keys) <= count as u64),
+            (count, true)
         );
-        assert_eq!(pool.ports(&keys), 12);
+        assert!(config.is_secure() || count > 1 || took == RTT);
     }
 }

@@ -39,7 +39,7 @@ impl Reports {
             pending: None,
             is_repeated: false,
             is_alive: false,
-            has_restarted: first == Absence::Forgotten,
+            has_restarted: first.is_unknown(),
         }
     }
 
@@ -47,8 +47,7 @@ impl Reports {
     /// outlived a firewall's errors just before it restarted.
     pub(super) fn is_outdated_by(&self, now: Time, absence: Absence) -> bool {
         let lifetime = if self.is_alive { ALIVE_PAUSE } else { LIFETIME };
-        since(now, self.latest_at) >= lifetime
-            || (absence == Absence::Forgotten && !self.has_restarted)
+        since(now, self.latest_at) >= lifetime || (absence.is_unknown() && !self.has_restarted)
     }
 
     /// Records a report. Returns false if it need not be passed on.

@@ -14,6 +14,8 @@ pub enum Absence {
     PortClosed,
     /// The peer sent UNKNOWN.
     Forgotten,
+    /// Another process sent UNKNOWN, and a search has yet to tell whether the peer is still there.
+    Displaced,
     /// A connect was refused.
     Refused,
     /// A connect met a routing error.
@@ -21,6 +23,10 @@ pub enum Absence {
 }
 
 impl Absence {
+    pub(crate) fn is_unknown(self) -> bool {
+        matches!(self, Absence::Forgotten | Absence::Displaced)
+    }
+
     /// Fails the connection. After the peer's FIN, its absence only means that it has stopped
     /// reading.
     pub(in crate::reach) fn fail(self, cx: &mut Context<'_>) {
@@ -29,7 +35,7 @@ impl Absence {
             Absence::Unreachable(error) => CloseReason::Unreachable(error),
             _ if cx.is.inbound.is_complete => CloseReason::ReadSideGone,
             Absence::PortClosed => CloseReason::Gone,
-            Absence::Forgotten => CloseReason::Forgotten,
+            Absence::Forgotten | Absence::Displaced => CloseReason::Forgotten,
         }));
     }
 }

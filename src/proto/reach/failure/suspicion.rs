@@ -6,6 +6,13 @@
 //!
 //! Hosts limit the rate of such reports, so with many connections most get none. A driver therefore
 //! passes each connection's reports on to its other connections to the same endpoint.
+//!
+//! Processes at one address cannot do that, and each gets only a few errors, far apart. A suspicion
+//! is *sparse* if no report closely follows another, and several of those in one silence end the
+//! connection too. A firewall that rejects for a moment answers a run of probes, so it starts the
+//! count again.
+//!
+//! Invariant: only a report ends a connection, and never the silence after one.
 
 use std::time::Duration;
 
@@ -17,6 +24,12 @@ use crate::wire::PacketNumber;
 
 /// The fewest reports that end a connection. At most one is counted per probe.
 const REPORTS_MIN: u8 = 4;
+/// The fewest sparse suspicions that end a connection. A firewall may reject both when it stops and
+/// when it starts.
+const SPARSE_MIN: u8 = 4;
+/// In secure mode, the least time from the first report to the last. Shared reports and a
+/// connection's own are not spaced from each other, so their count does not ensure it.
+const SECURE_SUSPICION_MIN: Duration = SLOW_PROBE_INTERVAL.saturating_mul(REPORTS_MIN as u32 - 1);
 /// The fewest reports that end a connection if the last one is about another connection.
 const SHARED_REPORTS_MIN: u8 = 3;
 /// The shortest suspicion that a report about another connection can confirm. This connection sends
@@ -75,21 +88,48 @@ pub(super) struct Suspicion {
     counts_from: Option<PacketNumber>,
     /// Whether any report was about this connection itself.
     is_direct: bool,
+    /// Whether a report has followed another within [`GAP_MAX`].
+    has_run: bool,
+    earlier: Option<Sparse>,
+}
+
+/// The sparse suspicions that have lapsed in a row.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Sparse {
+    since: Time,
+    count: u8,
 }
 
 impl Suspicion {
-    pub(super) fn new(now: Time) -> Self {
+    pub(super) fn new(now: Time, earlier: Option<Sparse>) -> Self {
         Suspicion {
             since: now,
             counted_at: now,
             count: 0,
             counts_from: None,
             is_direct: false,
+            has_run: false,
+            earlier,
         }
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
-        self.count >= REPORTS_MIN
+        self.count >= REPORTS_MIN && self.counted_at >= self.since + SECURE_SUSPICION_MIN
+    }
+
+    /// Returns whether the next timer sends a probe. After a sparse suspicion, one follows each report.
+    /// More would take the errors that other processes wait for.
+    pub(super) fn wants_probe(&self) -> bool {
+        self.has_run || self.earlier.is_none() || self.counts_from.is_none()
+    }
+
+    /// Returns what remains of a suspicion that has lapsed.
+    pub(super) fn into_sparse(self) -> Option<Sparse> {
+        let (since, count) = self
+            .earlier
+            .map_or((self.since, 0), |it| (it.since, it.count));
+        let count = count.saturating_add(1);
+        (!self.has_run).then_some(Sparse { since, count })
     }
 
     /// Counts a report, and schedules the next probe. Returns true if enough reports have persisted
@@ -102,6 +142,7 @@ impl Suspicion {
     ) -> bool {
         let (is, now) = (&cx.is, cx.is.now);
         let gap_max = (self.interval(self.counted_at, is) * 2).max(GAP_MAX);
+        self.has_run |= self.count > 0 && now <= self.counted_at + GAP_MAX;
         self.since += (now - self.counted_at).saturating_sub(gap_max);
         (self.count, self.counted_at) = (self.count.saturating_add(1), now);
         let (reports_min, time_min) = match source {
@@ -111,7 +152,7 @@ impl Suspicion {
                 if self.count < REPORTS_MIN {
                     cx.timers.set(Timer::Liveness, now + interval_min(true, is));
                 }
-                (REPORTS_MIN, Duration::ZERO)
+                (REPORTS_MIN, SECURE_SUSPICION_MIN * u32::from(is.is_secure))
             }
             Source::Shared { .. } => {
                 if self.count == 1 {
@@ -123,7 +164,12 @@ impl Suspicion {
                 (SHARED_REPORTS_MIN, SHARED_SUSPICION_MIN.max(is.pto * 4))
             }
         };
-        self.count >= reports_min && limit.is_some_and(|it| now >= self.since + it.max(time_min))
+        let since = match self.earlier {
+            Some(earlier) if earlier.count >= SPARSE_MIN - 1 => earlier.since,
+            _ if self.count >= reports_min => self.since,
+            _ => return false,
+        };
+        limit.is_some_and(|it| now >= since + it.max(time_min))
     }
 
     /// Handles the time for a probe. Returns false if the suspicion has lapsed instead.
