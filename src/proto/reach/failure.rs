@@ -95,6 +95,8 @@ struct Record {
     suspicion: Option<Suspicion>,
     /// What the suspicions that have lapsed leave to the next.
     sparse: Option<Sparse>,
+    /// Another connection to the peer has had an UNKNOWN that no search excuses.
+    is_other_forgotten: bool,
     /// The latest routing error, which replaces `TimedOut` if the user timeout expires.
     soft_error: Option<Unreachable>,
     /// The error of another connect to the same address.
@@ -224,6 +226,12 @@ impl Failure {
         suspicion.is_some_and(Suspicion::is_confirmed)
     }
 
+    /// Returns whether another connection has found the peer gone, and this one has probed in vain
+    /// until its suspicion lapsed.
+    pub(super) fn is_forgotten_elsewhere(&self) -> bool {
+        (self.record.as_ref()).is_some_and(|it| it.is_other_forgotten && it.suspicion.is_none())
+    }
+
     /// Handles an ICMP error or an UNKNOWN packet that needs confirmation. Returns whether it counts.
     pub(super) fn on_report(
         &mut self,
@@ -242,6 +250,8 @@ impl Failure {
             _ => Some(self.limit(Evidence::Unknown, &cx.is)),
         };
         let record = self.record();
+        record.is_other_forgotten |=
+            absence == Absence::Forgotten && matches!(source, Source::Shared { .. });
         let new = Suspicion::new(cx.is.now, record.sparse);
         let suspicion = record.suspicion.get_or_insert(new);
         if suspicion.count(source, limit, cx) {

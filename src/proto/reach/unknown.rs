@@ -5,6 +5,9 @@
 //! | The route in use | The connection is gone | A client searches. If that fails, the connection is gone |
 //! | A trial over UDP | Nothing | A client searches. If that fails, the outage continues |
 //!
+//! A balancer may silence a flow whose server was killed. So a miss also ends a connection that has no
+//! UNKNOWN on its own route, if another connection to that process has had one.
+//!
 //! In secure mode, the connection is gone only after further reports; see the `failure` module.
 
 use std::net::SocketAddr;
@@ -73,19 +76,23 @@ impl Reach {
     }
 
     fn on_search_ended(&mut self, ended: EndedSearch, cx: &mut Context<'_>) {
-        match ended.miss {
+        let is_missing = match ended.miss {
             Miss::Silence => return,
+            _ if ended.remote != self.routing.route().remote => false,
             // A server that still answers other connections only gets no new flows.
-            Miss::Absent(began) if cx.is.peer_answered_at >= began => {}
-            Miss::Absent(_) if ended.remote == self.routing.route().remote => {
-                cx.actions.push(Action::ShareMiss);
-            }
-            Miss::Absent(_) | Miss::Known => {}
+            Miss::Absent(began) => cx.is.peer_answered_at < began,
+            Miss::Known => true,
+        };
+        if is_missing && ended.miss != Miss::Known {
+            cx.actions.push(Action::ShareMiss);
         }
         let is_certain = !cx.is.is_secure || self.failure.is_confirmed();
         if let Some(unknown) = ended.on_route.filter(|_| is_certain) {
             self.on_certain_absence(Absence::Forgotten, cx);
             (self.failure).withhold_late_report(unknown.at, unknown.sent_at);
+        } else if is_missing && self.failure.is_forgotten_elsewhere() {
+            // Sharing this would renew the suspicions of the other silent flows, and delay their end.
+            Absence::Forgotten.fail(cx);
         }
     }
 

@@ -59,6 +59,40 @@ fn few_searches_tell_all_streams_of_a_restart() {
     }
 }
 
+/// nginx may forward nothing more on a flow that it used while the server was down.
+#[test]
+fn silent_flows_end_with_the_other_streams_of_a_restarted_server() {
+    for config in modes() {
+        let mut pool = Pool::new(seed(1), 1, &config);
+        let keys = pool.connect(8);
+        let cid = |key: &_| pool.sim.connection(*key).and_then(|it| it.peer_cid());
+        let mut flows = Vec::from_iter(keys[1..].iter().map(|it| (cid(it), None)));
+        pool.sim.filter(pool.client, pool.servers[0], move |it| {
+            let dcid = wire::peek(it.bytes).ok().and_then(|it| it.dcid);
+            let flow = flows.iter_mut().find(|(cid, _)| *cid == dcid);
+            match flow.is_some_and(|(_, port)| *port.get_or_insert(it.from) == it.from) {
+                true => Fate::Drop,
+                false => Fate::Pass,
+            }
+        });
+        pool.sim.restart(pool.servers[0]);
+        let took = pool.request(&keys, secs(25));
+        assert_eq!(pool.forgotten(&keys), keys.len());
+        assert!(took > secs(1), "the flow was not silent");
+    }
+}
+
+/// No stream has an UNKNOWN on its own route, so the misses of their searches end none.
+#[test]
+fn streams_outlast_a_long_pause_of_their_server_in_a_pool() {
+    for config in modes() {
+        let mut pool = Pool::new(seed(1), 3, &config);
+        let keys = pool.connect(9);
+        pool.sim.pause(pool.server_of(keys[0]), secs(60));
+        pool.expect_answers(&keys, secs(75));
+    }
+}
+
 #[test]
 fn server_that_has_dropped_the_connection_causes_no_search() {
     for config in modes() {
