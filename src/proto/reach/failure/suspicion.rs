@@ -29,7 +29,7 @@ const REPORTS_MIN: u8 = 4;
 const SPARSE_MIN: u8 = 4;
 /// In secure mode, the least time from the first report to the last. Shared reports and a
 /// connection's own are not spaced from each other, so their count does not ensure it.
-const SECURE_SUSPICION_MIN: Duration = SLOW_PROBE_INTERVAL.saturating_mul(REPORTS_MIN as u32 - 1);
+const SECURE_SUSPICION_MIN: Duration = Duration::from_millis(900);
 /// The fewest reports that end a connection if the last one is about another connection.
 const SHARED_REPORTS_MIN: u8 = 3;
 /// The shortest suspicion that a report about another connection can confirm. This connection sends
@@ -149,7 +149,10 @@ impl Suspicion {
             Source::Own(_) => {
                 (self.counts_from, self.is_direct) = (None, true);
                 // Start probing quickly. Later probes keep their longer interval.
-                if self.count < REPORTS_MIN {
+                if self.earlier.is_some() && !self.has_run {
+                    // Even a short rejection must show its run, also in secure mode.
+                    (cx.timers).set(Timer::Liveness, now + is.pto.max(PROBE_INTERVAL));
+                } else if self.count < REPORTS_MIN {
                     cx.timers.set(Timer::Liveness, now + interval_min(true, is));
                 }
                 (REPORTS_MIN, SECURE_SUSPICION_MIN * u32::from(is.is_secure))
