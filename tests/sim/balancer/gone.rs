@@ -3,6 +3,7 @@
 use aqueduct::Config;
 use aqueduct::error::{CloseReason, ResetCode};
 use aqueduct::sim::{Fate, Link, Sim, seed, seeds};
+use aqueduct::time::Time;
 use aqueduct::wire::{self, Kind};
 use aqueduct_testkit::{expect_speed, tier};
 
@@ -58,6 +59,40 @@ fn few_searches_tell_all_streams_of_a_restart() {
     }
 }
 
+/// nginx may forward nothing more on a flow that it used while the server was down.
+#[test]
+fn silent_flows_end_with_the_other_streams_of_a_restarted_server() {
+    for config in modes() {
+        let mut pool = Pool::new(seed(1), 1, &config);
+        let keys = pool.connect(8);
+        let cid = |key: &_| pool.sim.connection(*key).and_then(|it| it.peer_cid());
+        let mut flows = Vec::from_iter(keys[1..].iter().map(|it| (cid(it), None)));
+        pool.sim.filter(pool.client, pool.servers[0], move |it| {
+            let dcid = wire::peek(it.bytes).ok().and_then(|it| it.dcid);
+            let flow = flows.iter_mut().find(|(cid, _)| *cid == dcid);
+            match flow.is_some_and(|(_, port)| *port.get_or_insert(it.from) == it.from) {
+                true => Fate::Drop,
+                false => Fate::Pass,
+            }
+        });
+        pool.sim.restart(pool.servers[0]);
+        let took = pool.request(&keys, secs(25));
+        assert_eq!(pool.forgotten(&keys), keys.len());
+        assert!(took > secs(1), "the flow was not silent");
+    }
+}
+
+/// No stream has an UNKNOWN on its own route, so the misses of their searches end none.
+#[test]
+fn streams_outlast_a_long_pause_of_their_server_in_a_pool() {
+    for config in modes() {
+        let mut pool = Pool::new(seed(1), 3, &config);
+        let keys = pool.connect(9);
+        pool.sim.pause(pool.server_of(keys[0]), secs(60));
+        pool.expect_answers(&keys, secs(75));
+    }
+}
+
 #[test]
 fn server_that_has_dropped_the_connection_causes_no_search() {
     for config in modes() {
@@ -65,7 +100,9 @@ fn server_that_has_dropped_the_connection_causes_no_search() {
         let keys = pool.connect(1);
         drop_silently(&mut pool, keys[0]);
         let took = pool.request(&keys, secs(2));
-        assert_eq!((pool.forgotten(&keys), pool.ports(&keys)), (1, 0));
+        // The wait for the real peer in secure mode lasts until an outage's first trial.
+        let trials = u64::from(config.is_secure());
+        assert_eq!((pool.forgotten(&keys), pool.ports(&keys)), (1, trials));
         assert!(config.is_secure() || took == RTT);
     }
 }
@@ -151,35 +188,34 @@ fn stream_of_an_endpoint_fails_at_once_at_another_server() {
     assert_eq!(pool.forgotten(&keys), 1);
 }
 
-/// Release 0.3.0 sends such packets. All its servers then count as one.
+/// Release 0.3.0 sends such packets, and only ten per second to a network.
 #[test]
-fn unknown_without_an_incarnation_gets_one_round() {
-    for (servers, survives) in [(1, false), (3, true), (16, false)] {
-        let mut pool = Pool::with(seed(1), servers, &Config::new(), 0.0, Sim::add_balancer);
-        for server in &pool.servers {
-            pool.sim
-                .filter(*server, pool.client, |it| match it.packet() {
-                    Some(packet) if packet.kind() == Kind::Unknown => {
-                        let (mut bytes, pn) =
-                            ([0; 64], wire::PacketNumber::new(packet.pn.get().into()));
-                        let len =
-                            wire::PacketBuilder::new(&mut bytes, Kind::Unknown, packet.dcid, pn)
-                                .finish();
-                        Fate::Replace(bytes[..len].to_vec())
-                    }
-                    _ => Fate::Pass,
-                });
-        }
-        let keys = pool.connect(1);
-        match servers {
-            1 => pool.sim.restart(pool.servers[0]),
-            _ => pool.apply(Event::LostTable),
-        }
-        pool.request(&keys, RTT * if survives { 5 } else { 2 });
+fn unknown_without_an_incarnation_starts_no_search_and_ends_all_streams() {
+    for (config, count) in modes()
+        .into_iter()
+        .flat_map(|it| [(it.clone(), 1), (it, 100)])
+    {
+        let mut pool = Pool::new(seed(1), 1, &config);
+        let keys = pool.connect(count);
+        let mut full_at = Time::ZERO;
+        pool.sim.filter(pool.servers[0], pool.client, move |it| {
+            let Some(packet) = it.packet().filter(|it| it.kind() == Kind::Unknown) else {
+                return Fate::Pass;
+            };
+            if full_at >= it.now + secs(1) {
+                return Fate::Drop;
+            }
+            full_at = full_at.max(it.now) + ms(100);
+            let (mut bytes, pn) = ([0; 64], wire::PacketNumber::new(packet.pn.get().into()));
+            let len = wire::PacketBuilder::new(&mut bytes, Kind::Unknown, packet.dcid, pn).finish();
+            Fate::Replace(bytes[..len].to_vec())
+        });
+        pool.sim.restart(pool.servers[0]);
+        let took = pool.request(&keys, secs(3));
         assert_eq!(
-            (pool.answered(&keys) == 1, pool.forgotten(&keys) == 0),
-            (survives, survives)
+            (pool.forgotten(&keys), pool.ports(&keys) <= count as u64),
+            (count, true)
         );
-        assert_eq!(pool.ports(&keys), 12);
+        assert!(config.is_secure() || count > 1 || took == RTT);
     }
 }
