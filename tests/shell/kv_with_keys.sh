@@ -2,14 +2,14 @@
 # Runs kv_cli.sh or chain_cli.sh in secure mode, through a wrapper that replaces --insecure with the
 # key flags. Usage: tests/shell/kv_with_keys.sh kv|chain AQUEDUCT_BINARY
 set -euo pipefail
-export aqueduct=$(realpath "$2") keys=$(mktemp -d)
+export unwrapped=$(realpath "$2") keys=$(mktemp -d)
 trap 'rm -rf "$keys"' EXIT
-"$aqueduct" keygen "$keys"/{{1..6},control,operator} 2>/dev/null
+"$unwrapped" keygen "$keys"/{{1..6},control,operator} 2>/dev/null
 cat "$keys"/{{1..6},control}.pub >"$keys/servers"
 
 cat >"$keys/wrapper" <<'END'
 #!/usr/bin/env bash
-[ "${!#}" = --insecure ] || exec "$aqueduct" "$@"
+[ "${!#}" = --insecure ] || exec "$unwrapped" "$@"
 [[ $* =~ --id\ ([0-9]+) ]]
 node=(--key "$keys/${BASH_REMATCH[1]}")
 for id in {1..6}; do node+=(--node-key "$id=$keys/$id.pub"); done
@@ -22,7 +22,7 @@ chain/control)
     ;;
 *) flags=(--key "$keys/operator" --peer "$keys/servers") ;;
 esac
-exec "$aqueduct" "${@:1:$#-1}" "${flags[@]}"
+exec "$unwrapped" "${@:1:$#-1}" "${flags[@]}"
 END
 chmod +x "$keys/wrapper"
 "$(dirname "$0")/$1_cli.sh" "$keys/wrapper"
