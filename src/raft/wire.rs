@@ -44,7 +44,7 @@ pub(crate) const SCHEMA_FEATURE: u32 = 4;
 pub(crate) const REMOVAL: u16 = 0x010d;
 /// The method for a `RequestVote` with the vote of the leader that has released its followers.
 pub(crate) const RELEASED_VOTE: u16 = 0x010e;
-/// The bit of HELLO's `features` with which a node announces [`RELEASED_VOTE`] and
+/// The bit of HELLO's `features` with which a node announces `RELEASED_VOTE` and
 /// [`AppendResponse::ConflictAmong`]. Every peer must have it.
 pub const V2_FEATURE: u32 = 8;
 /// The method with which a leader whose disk has stalled asks how long a sync takes.

@@ -120,7 +120,7 @@ impl RaftProfile {
     }
 
     /// Returns an openraft configuration whose timeouts grow on slow disks and long paths. Every node
-    /// must run [`elections`](crate::timing::elections), because no other timer starts one.
+    /// must run [`elections`](crate::elections), because no other timer starts one.
     ///
     /// It disables openraft's leader lease by adding an hour to `election_timeout_max`. So read with
     /// [`RaftNet::read_batcher`](crate::RaftNet::read_batcher), and never with `ReadPolicy::LeaseRead`.
