@@ -13,6 +13,7 @@ use aqueduct_proto::time::Time;
 
 use super::host::{Host, Process};
 use super::sockets::Role;
+use super::tcp::SERVER;
 use super::{ConnectionKey, HostId, Link, Sim};
 
 /// The first port of a program's outgoing connections. Servers rarely use ports this high.
@@ -91,9 +92,12 @@ impl Sim {
         (state.endpoint).set_listening(Listening::No, &Config::default());
     }
 
-    /// Returns the address from which a connection sends.
+    /// Returns the address from which a client sends, which is that of its link if it has one.
     pub fn local_address(&mut self, key: ConnectionKey) -> Option<SocketAddr> {
-        self.source(key.0, Role::InUse)
+        match self.connections[key.0].links.first() {
+            Some(&(link, _)) => Some(self.tcp[link][SERVER].remote),
+            None => self.source(key.0, Role::InUse),
+        }
     }
 
     /// Returns when a host's process can next run, or `None` if it is dead.
