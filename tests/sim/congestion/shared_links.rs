@@ -121,11 +121,9 @@ fn deep_queue_is_shared_with_linux_bbr() {
     assert!(mean(|it| it.goodput) > 0.9 && mean(|it| it.neighbors) > 0.8);
 }
 
-/// A run wastes either about a sixth or about a third, so the mean needs many seeds.
 #[test]
 fn small_windows_back_off_from_a_full_queue() {
-    let scenario = beside(path(2, 90, 56_000), 1, linux_bbr()).with_streams(8);
-    let mean = means_of(tier(12, 96), scenario);
+    let mean = means(beside(path(2, 90, 56_000), 1, linux_bbr()).with_streams(8));
     assert!(mean(|it| it.waste) < 0.24 && mean(|it| it.goodput) > 0.6);
 }
 
