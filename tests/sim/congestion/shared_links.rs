@@ -124,7 +124,7 @@ fn deep_queue_is_shared_with_linux_bbr() {
 #[test]
 fn small_windows_back_off_from_a_full_queue() {
     let mean = means(beside(path(2, 90, 56_000), 1, linux_bbr()).with_streams(8));
-    assert!(mean(|it| it.waste) < 0.24 && mean(|it| it.goodput) > 0.6);
+    assert!(mean(|it| it.waste) < 0.22 && mean(|it| it.goodput) > 0.6);
 }
 
 /// The flow never sees the queue empty, and its Startup grows by displacing the others.
