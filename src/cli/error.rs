@@ -8,8 +8,8 @@ use aqueduct::CloseReason;
 
 use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
 use crate::explain::describe;
+use crate::log_queue::Log;
 use crate::logging::{self, escaped};
-use crate::stderr::Stderr;
 use crate::transfer::failure::Failure;
 use crate::transport::reason;
 
@@ -109,12 +109,12 @@ impl From<Failure> for Error {
 
 /// Prints a line to stderr, with control characters escaped. Ignores write errors.
 pub(crate) fn log(line: impl Display) {
-    let _ = Stderr.write_all(logging::line(escaped(line.to_string())).as_bytes());
+    let _ = Log::Stderr.write_all(logging::line(escaped(line.to_string())).as_bytes());
 }
 
 /// Like [`log`], but never with the time, because scripts read these lines.
 pub(crate) fn announce(line: impl Display) {
-    let _ = Stderr.write_all(format!("{}\n", escaped(line.to_string())).as_bytes());
+    let _ = Log::Stderr.write_all(format!("{}\n", escaped(line.to_string())).as_bytes());
 }
 
 /// Writes a result to stdout. A broken pipe is not an error.

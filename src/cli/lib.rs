@@ -22,6 +22,7 @@ mod http;
 mod keys;
 #[cfg(feature = "stores")]
 mod kv;
+mod log_queue;
 mod manual;
 mod metrics;
 #[cfg(unix)]
@@ -32,19 +33,17 @@ mod perf;
 mod silence;
 mod slow;
 mod ssh;
-mod stderr;
 mod tcp;
 mod threads;
 mod trace;
 mod tunnel;
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use aqueduct_tools::{clients, explain, interrupt, logging, plot, transfer, transport, units};
 
 use crate::command::Command;
-use crate::error::{Error, print};
+use crate::error::{Code, Error, print};
 
 /// Runs the `aqueduct` command.
 pub fn main() -> ExitCode {
@@ -57,6 +56,13 @@ pub fn main() -> ExitCode {
     #[cfg(unix)]
     nohup::respect(nohup::Signal::SIGHUP);
     let _guard = aqueduct::ExitGuard::new();
+    let code = run(command);
+    let stops = [ExitCode::SUCCESS, ExitCode::from(Code::Interrupted as u8)];
+    log_queue::finish(!stops.contains(&code));
+    code
+}
+
+fn run(command: Command) -> ExitCode {
     let result = match command {
         Command::Keygen { files } => keys::generate(&files),
         Command::Ssh(options) => ssh::run(options),
@@ -77,9 +83,7 @@ pub fn main() -> ExitCode {
         Command::Man { directory } => manual::write(&directory),
         Command::Dissector => print(include_bytes!("aqueduct.lua")),
     };
-    let code = result.map_or_else(Error::report, |()| ExitCode::SUCCESS);
-    let _ = stderr::Stderr.flush();
-    code
+    result.map_or_else(Error::report, |()| ExitCode::SUCCESS)
 }
 
 /// Runs the command's parsers on the input of a fuzzer.

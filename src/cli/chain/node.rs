@@ -75,9 +75,8 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
         Vec::from_iter(members.keys().copied()),
     );
     let node = KvNode::start(endpoint, config).await.map_err(failed)?;
-    // A node keeps running if its output is closed.
-    let _ = out.print(
-        format!("control node {id} listens at {listen}"),
+    out.announce(
+        &format!("control node {id} listens at {listen}"),
         json!({ "id": id, "listen": listen }),
     );
     if id == 1 {
@@ -119,8 +118,8 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
         return Err(format!("others cannot reach {listen}; add --advertise HOST:PORT").into());
     }
     let node = ChainNode::start(endpoint, config).await.map_err(explain)?;
-    let _ = out.print(
-        format!("replica {id} listens at {listen}"),
+    out.announce(
+        &format!("replica {id} listens at {listen}"),
         json!({ "id": id, "listen": listen }),
     );
     tokio::select! {
@@ -190,7 +189,7 @@ async fn print_changes(node: &ChainNode<Store>, out: Output) -> Infallible {
         if std::mem::replace(&mut role, status.role) != role {
             let (id, epoch) = (status.id, status.epoch);
             let object = json!({ "id": id, "role": role.to_string(), "epoch": epoch });
-            let _ = out.print(format!("replica {id}: {role}, epoch {epoch}"), object);
+            out.announce(&format!("replica {id}: {role}, epoch {epoch}"), object);
         }
         let Some((kind, problem)) = node.problem() else {
             (warned, checks) = (None, 0);

@@ -15,6 +15,7 @@ use super::output::Output;
 use crate::allow::{AllowList, Event, describe_change};
 use crate::clients::KEY_REMOVED;
 use crate::keys::{config, security};
+use crate::log_queue::{self, Log};
 
 #[derive(Args, Clone, Default)]
 pub(crate) struct ClientKeys {
@@ -79,7 +80,7 @@ pub(crate) struct NodeKeys {
 
 impl NodeKeys {
     /// Binds an endpoint that trusts the keys of the nodes, and follows the files of `clients`.
-    /// Also returns the nodes' keys.
+    /// Also returns the nodes' keys. From then on, a blocked log does not stall the node.
     pub(crate) async fn bind(
         &self,
         (id, listen): (u64, &str),
@@ -87,6 +88,7 @@ impl NodeKeys {
         out: Output,
     ) -> Result<(Endpoint, Vec<(u64, PeerKey)>), Box<dyn Error>> {
         crate::logging::add_time();
+        log_queue::write_in_background()?;
         let mut nodes = Vec::new();
         for (id, file) in &self.node_key {
             nodes.extend(read_public_keys(file)?.into_iter().map(|key| (*id, key)));
@@ -118,7 +120,7 @@ impl NodeKeys {
         let endpoint = Endpoint::bind_with(&*resolvable(listen), builder).await;
         let endpoint = endpoint.map_err(|error| format!("cannot listen on {listen}: {error}"))?;
         if self.key.is_some() {
-            crate::logging::show_events();
+            crate::logging::show_events_on(|| Log::Stderr);
         } else if !endpoint.local_addr()?.ip().to_canonical().is_loopback() {
             out.warn(&format!(
                 "without --key, anyone who can reach {listen} can read and change all data"

@@ -8,6 +8,7 @@ use aqueduct_kv::Versioned;
 use serde_json::{Value, json};
 
 use super::escape::{for_terminal, message, one_line};
+use crate::log_queue::Log;
 
 pub(crate) type Done = Result<(), Box<dyn Error>>;
 
@@ -41,6 +42,15 @@ impl Output {
             return self.print_escaped(&for_terminal(value), object);
         }
         Ok(io::stdout().write_all(&[value, b"\n"].concat())?)
+    }
+
+    /// Logs a node's address or role to standard output. The node keeps running if that is closed.
+    pub(crate) fn announce(self, text: &str, object: Value) {
+        let line = match self.json {
+            true => escape_json(&object),
+            false => one_line(text.as_bytes()),
+        };
+        let _ = Log::Stdout.write_all((line + "\n").as_bytes());
     }
 
     /// Prints a progress line, which goes to standard error with `--json`.
@@ -86,7 +96,7 @@ impl Output {
             "error" => format!("{name}: {text}\n"),
             _ => crate::logging::line(format_args!("{name}: {kind}: {text}")),
         };
-        let _ = io::stderr().write_all(line.as_bytes());
+        let _ = Log::Stderr.write_all(line.as_bytes());
     }
 }
 

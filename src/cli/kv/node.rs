@@ -66,9 +66,8 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
     }
     let failed = |error: NodeError| explain(&error, directory);
     let node = Arc::new(KvNode::start(endpoint, config).await.map_err(failed)?);
-    // A node keeps running if its output is closed.
-    let _ = out.print(
-        format!("node {id} listens at {listen}"),
+    out.announce(
+        &format!("node {id} listens at {listen}"),
         json!({ "id": id, "listen": listen }),
     );
     if join.keys().next() == Some(&id) {
@@ -118,7 +117,7 @@ async fn print_roles(node: Arc<KvNode>, out: Output) {
         );
         if now != said {
             let object = json!({ "id": status.id, "state": status.state, "leader": status.leader, "term": status.term });
-            let _ = out.print(&now, object);
+            out.announce(&now, object);
             said = now;
         }
         if changes.changed().await.is_none() {

@@ -13,6 +13,8 @@
 mod allow;
 #[cfg(unix)]
 mod backup;
+#[cfg(unix)]
+mod blocked_log;
 mod callers;
 #[cfg(unix)]
 mod cluster;

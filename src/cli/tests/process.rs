@@ -96,9 +96,17 @@ impl Sandbox {
     }
 
     pub(crate) fn start_logging_to(&self, stderr: Stdio, arguments: &str) -> Process {
+        self.start_writing_to([Stdio::inherit(), stderr], arguments)
+    }
+
+    pub(crate) fn start_writing_to(
+        &self,
+        [stdout, stderr]: [Stdio; 2],
+        arguments: &str,
+    ) -> Process {
         let mut command = Command::new(PROGRAM);
         self.prepare(&mut command, arguments);
-        let child = command.stderr(stderr).spawn().unwrap();
+        let child = command.stdout(stdout).stderr(stderr).spawn().unwrap();
         let stderr = mpsc::channel().1;
         Process { child, stderr }
     }

@@ -45,7 +45,7 @@ pub(crate) enum Command {
     /// so a vanished host frees its place.
     ///
     /// A blocked stderr stalls no connection. Up to 8,192 lines wait for it, and a warning counts
-    /// those that were dropped.
+    /// those that were dropped. The exit waits 2 s for them, or 30 s after an error.
     #[command(after_help = "Examples:
   aqueduct tunnel serve 0.0.0.0:4000 --to 127.0.0.1:22 --key server.key --allow client.key.pub
   aqueduct tunnel serve 0.0.0.0:4000 --to ssh=127.0.0.1:22 --to db=127.0.0.1:5432 --key server.key --allow client.key.pub

@@ -12,10 +12,10 @@ use tokio::time::{sleep, timeout};
 use super::protocol::VERSION;
 use super::stop::Stop;
 use crate::backoff::Backoff;
-use crate::error::{Code, Error, log};
+use crate::error::{Error, log};
+use crate::log_queue::{self, Log};
 use crate::metrics::Serving;
 use crate::outage::Outage;
-use crate::stderr::{self, Stderr};
 use crate::units::parse_duration;
 
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
@@ -133,9 +133,8 @@ pub(super) fn require_room(has_room: bool, limit: usize) -> Result<(), String> {
 /// Logs the library's events and silent peers too, and keeps a blocked stderr from stalling the connections.
 pub(super) fn start_log() -> Result<(), Error> {
     crate::logging::add_time();
-    crate::logging::show_events_on(|| Stderr);
-    let started = stderr::write_in_background();
-    started.map_err(|error| Error::new(Code::Other, format!("cannot start a thread: {error}")))?;
+    crate::logging::show_events_on(|| Log::Stderr);
+    log_queue::write_in_background().map_err(Error::other)?;
     crate::silence::watch(|line| log(line))
 }
 
