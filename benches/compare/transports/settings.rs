@@ -40,11 +40,15 @@ const PINNED_DER: &str = "pinned.der";
 pub fn make_certificate(directory: &Path) -> io::Result<()> {
     let pinned = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).map_err(io::Error::other)?;
     fs::write(directory.join(PINNED_DER), pinned.serialize_der())?;
-    let made = rcgen::generate_simple_self_signed(vec![NAME.into()]).map_err(io::Error::other)?;
-    fs::write(directory.join(CERTIFICATE_DER), made.cert.der())?;
-    fs::write(directory.join(KEY_DER), made.signing_key.serialize_der())?;
-    fs::write(directory.join(CERTIFICATE_PEM), made.cert.pem())?;
-    fs::write(directory.join(KEY_PEM), made.signing_key.serialize_pem())
+    // rcgen's default is P-384, whose signatures would take most of a handshake's time.
+    let key =
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
+    let parameters = rcgen::CertificateParams::new([NAME.into()]).map_err(io::Error::other)?;
+    let certificate = parameters.self_signed(&key).map_err(io::Error::other)?;
+    fs::write(directory.join(CERTIFICATE_DER), certificate.der())?;
+    fs::write(directory.join(KEY_DER), key.serialize_der())?;
+    fs::write(directory.join(CERTIFICATE_PEM), certificate.pem())?;
+    fs::write(directory.join(KEY_PEM), key.serialize_pem())
 }
 
 /// Returns aqueduct's configuration with `Security::new`, in which both ends prove an Ed25519 key.
