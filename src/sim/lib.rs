@@ -250,9 +250,8 @@ impl Sim {
     }
 
     fn route(&self, from: HostId, to: HostId) -> usize {
-        self.network
-            .route(from, to)
-            .expect("a link between these hosts")
+        let route = self.network.route(from, to);
+        route.expect("these hosts have no link; add one with `link` first")
     }
 
     // --- faults ---------------------------------------------------------------------------------
@@ -485,10 +484,13 @@ impl Drop for Sim {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let thread = std::thread::current();
-            let seed = self.seed;
+            let mut variables = format!("AQUEDUCT_SEED={}", self.seed);
+            if let Ok(repeat) = std::env::var("AQUEDUCT_REPEAT") {
+                variables += &format!(" AQUEDUCT_REPEAT={repeat}");
+            }
             match thread.name().filter(|name| *name != "main") {
-                Some(test) => eprintln!("run it again: AQUEDUCT_SEED={seed} cargo test {test}"),
-                None => eprintln!("run it again with AQUEDUCT_SEED={seed}"),
+                Some(test) => eprintln!("run it again: {variables} cargo test {test}"),
+                None => eprintln!("run it again with {variables}"),
             }
         }
     }

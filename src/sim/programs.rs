@@ -13,7 +13,7 @@ use aqueduct_proto::time::Time;
 
 use super::host::{Host, Process};
 use super::sockets::Role;
-use super::tcp::SERVER;
+use super::tcp::{CLIENT, SERVER};
 use super::{ConnectionKey, HostId, Link, Sim};
 
 /// The first port of a program's outgoing connections. Servers rarely use ports this high.
@@ -92,12 +92,21 @@ impl Sim {
         (state.endpoint).set_listening(Listening::No, &Config::default());
     }
 
-    /// Returns the address from which a client sends, which is that of its link if it has one.
+    /// Returns the address from which a client sends, over UDP or TCP.
     pub fn local_address(&mut self, key: ConnectionKey) -> Option<SocketAddr> {
-        match self.connections[key.0].links.first() {
-            Some(&(link, _)) => Some(self.tcp[link][SERVER].remote),
+        let slot = &self.connections[key.0];
+        let carrier = slot.connection.as_ref().map(|it| it.carrier());
+        let mut links = slot.links.iter().map(|it| &self.tcp[it.0]);
+        match links.find(|it| Some(it[CLIENT].carrier) == carrier) {
+            Some(link) => Some(link[SERVER].remote),
             None => self.source(key.0, Role::InUse),
         }
+    }
+
+    /// Returns the UDP address of the client that has a TCP connection from `address`.
+    pub fn udp_address_of(&mut self, address: SocketAddr) -> Option<SocketAddr> {
+        let link = self.tcp.iter().rfind(|it| it[SERVER].remote == address)?;
+        self.source(link[CLIENT].owner?, Role::InUse)
     }
 
     /// Returns when a host's process can next run, or `None` if it is dead.

@@ -65,7 +65,7 @@ impl Trace {
             count: 0,
             last: VecDeque::new(),
             keep: 40,
-            is_compared: repeat::is_active(),
+            is_compared: repeat::on_simulation(),
         }
     }
 

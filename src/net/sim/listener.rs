@@ -101,7 +101,10 @@ impl Listener {
             };
             let ends = match network.is_own(backlog.host, peer.ip()) {
                 true => {
-                    let dialed = network.dialed.get(&peer).copied().unwrap_or(local);
+                    // A client that has fallen back to TCP may not have recorded that port yet.
+                    let dialed = (network.dialed.get(&peer))
+                        .or_else(|| network.dialed.get(&network.sim.udp_address_of(peer)?));
+                    let dialed = dialed.copied().unwrap_or(local);
                     [
                         dialed,
                         SocketAddr::new(source_for(dialed.ip()), peer.port()),

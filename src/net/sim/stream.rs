@@ -97,9 +97,13 @@ impl Stream {
         if Network::current(|network, host| Ok(network.is_closed_here(host, peer)))? {
             tokio::task::yield_now().await;
         }
-        let stream = Network::current(|network, host| begin(network, host, peer, config))?;
+        let mut stream = Network::current(|network, host| begin(network, host, peer, config))?;
         let opened = stream.wait(|io| io.failure().map(Err).or(io.is_open().then_some(Ok(()))));
         opened.await?.map_err(|reason| failed(&stream, reason))?;
+        // A handshake that has fallen back to TCP came from another port.
+        let key = stream.key;
+        stream.local =
+            Network::current(|network, host| Ok(record_source(network, host, key, peer)))?;
         Ok(stream)
     }
 
@@ -388,24 +392,36 @@ fn begin(
     peer: SocketAddr,
     config: &Config,
 ) -> io::Result<Stream> {
-    let (to, is_own) = (network.route(host, peer)?, network.is_own(host, peer.ip()));
+    let to = network.route(host, peer)?;
     let sim = &mut network.sim;
     let waiting = network.waiting.clone();
     let wake = move |io: &mut Io<'_>| waiting.borrow_mut().on_changed(io.key());
     let key = sim
         .connect_to(host, to, config.clone(), wake)
         .map_err(connect_error)?;
-    let mut local = sim.local_address(key).unwrap_or(sim.address(host));
-    if is_own {
-        network.dialed.insert(local, peer);
-        local.set_ip(source_for(peer.ip()));
-    }
+    let local = record_source(network, host, key, peer);
     Ok(Stream::new(
         network.id,
         key,
         [local, peer],
         config.nodelay(),
     ))
+}
+
+/// Returns a client's local address, and lets a listener of its own host find what it has dialed.
+fn record_source(
+    network: &mut Network,
+    host: HostId,
+    key: ConnectionKey,
+    peer: SocketAddr,
+) -> SocketAddr {
+    let sim = &mut network.sim;
+    let mut local = sim.local_address(key).unwrap_or(sim.address(host));
+    if network.is_own(host, peer.ip()) {
+        network.dialed.insert(local, peer);
+        local.set_ip(source_for(peer.ip()));
+    }
+    local
 }
 
 impl ErrorDetails for Stream {

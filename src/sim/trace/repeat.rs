@@ -11,6 +11,7 @@ thread_local! {
 /// The two runs of one seed.
 struct Run {
     seed: u64,
+    has_simulation: bool,
     first: Vec<Record>,
     /// During the second run, how many of its events have been compared.
     compared: Option<usize>,
@@ -22,7 +23,7 @@ struct Run {
 /// simulations in the body of the loop, on its thread. Of secure mode, only times and lengths are compared.
 ///
 /// # Panics
-/// At the first event in which the runs differ, or if a run has none.
+/// At the first event in which the runs differ, or if an iteration creates no simulation on its thread.
 pub fn twice(seeds: impl IntoIterator<Item = u64>) -> impl Iterator<Item = u64> {
     Twice(seeds.into_iter())
 }
@@ -36,8 +37,8 @@ impl<I: Iterator<Item = u64>> Iterator for Twice<I> {
         let run = match RUN.take() {
             Some(run @ Run { compared: None, .. }) => {
                 assert!(
-                    !run.first.is_empty(),
-                    "seed {} has sent no datagram to compare",
+                    run.has_simulation,
+                    "seed {} has created no simulation on this thread, so nothing is compared",
                     run.seed
                 );
                 Run {
@@ -49,11 +50,11 @@ impl<I: Iterator<Item = u64>> Iterator for Twice<I> {
                 if let Some(run) = ended {
                     run.compare(None);
                 }
-                let (seed, first, compared) = (self.0.next()?, Vec::new(), None);
                 Run {
-                    seed,
-                    first,
-                    compared,
+                    seed: self.0.next()?,
+                    has_simulation: false,
+                    first: Vec::new(),
+                    compared: None,
                 }
             }
         };
@@ -90,9 +91,14 @@ impl Run {
     }
 }
 
-/// Returns whether the events of a new simulation are compared.
+/// Returns whether this thread is in a loop over [`twice`].
 pub(crate) fn is_active() -> bool {
     RUN.with_borrow(Option::is_some)
+}
+
+/// Records a new simulation, and returns whether its events are compared.
+pub(crate) fn on_simulation() -> bool {
+    RUN.with_borrow_mut(|run| run.as_mut().map(|it| it.has_simulation = true).is_some())
 }
 
 pub(super) fn on_event(record: Record) {

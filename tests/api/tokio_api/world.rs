@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::sim::tokio::{Listener, Stream, World, with_sim};
-use aqueduct::sim::{HostId, Link, Loss, seed, twice};
+use aqueduct::sim::{Fate, HostId, Link, Loss, seed, twice};
 use aqueduct::{Config, EndpointConfig, TcpMode, Transport};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::wait::{assert_bytes, bytes};
@@ -158,6 +158,46 @@ fn a_host_reaches_its_own_listeners_as_in_linux() {
 }
 
 #[test]
+fn addresses_mirror_each_other_after_a_fallback_to_tcp() {
+    let (mut world, client, server) = two_hosts(seed(1), Link::new());
+    world.link(server, server, Link::new());
+    for from in [client, server] {
+        world.filter(from, server, |_| Fate::Drop);
+    }
+    let config = || Config::new().with_tcp(TcpMode::Fallback);
+    let bind = async move { Listener::bind_with("0.0.0.0:7", &config()).await };
+    let listener = Rc::new(world.block_on(server, bind).unwrap());
+    let callers = [
+        (client, "server:7"),
+        (server, "server:7"),
+        (server, "127.0.0.1:7"),
+    ];
+    for (host, address) in callers {
+        let accept = async |listener: Rc<Listener>| {
+            let (stream, peer) = listener.accept().await.unwrap();
+            [peer, stream.local_addr().unwrap()]
+        };
+        let connect = move || async move {
+            let stream = Stream::connect_with(address, &config()).await.unwrap();
+            assert_eq!(stream.info().transport, Transport::Tcp);
+            [stream.local_addr().unwrap(), stream.peer_addr().unwrap()]
+        };
+        let early = world.spawn(server, accept(listener.clone()));
+        assert_eq!(world.block_on(host, connect()), world.join(early));
+        let ends = world.block_on(host, connect());
+        assert_eq!(world.block_on(server, accept(listener.clone())), ends);
+        if host == server {
+            let accepted = accept(listener.clone());
+            let ends = world.block_on(
+                host,
+                async move { tokio::join!(biased; accepted, connect()) },
+            );
+            assert_eq!(ends.0, ends.1);
+        }
+    }
+}
+
+#[test]
 fn a_server_may_wait_for_a_signal() {
     let (mut world, client, server) = two_hosts(seed(1), Link::new());
     world.start(server, async || {
@@ -226,6 +266,14 @@ fn each_seed_can_run_twice_and_the_first_difference_is_named() {
             .all(|it| text.contains(it)),
         "{text}"
     );
+}
+
+#[test]
+fn a_repeated_seed_needs_a_simulation_but_no_datagram() {
+    assert_eq!(twice([seed(1)]).map(World::new).count(), 2);
+    let panic = std::panic::catch_unwind(|| twice([seed(1)]).count()).unwrap_err();
+    let text = panic.downcast_ref::<String>().unwrap();
+    assert!(text.contains("no simulation"), "{text}");
 }
 
 #[test]
