@@ -1,4 +1,4 @@
-//! Servers whose stdout and stderr nobody reads.
+//! Servers whose stdout and stderr are blocked.
 
 use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
