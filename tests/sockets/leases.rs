@@ -378,3 +378,33 @@ fn leased_streams_continue_on_tokio() {
         exchanged.expect("the event loop receives");
     });
 }
+
+/// Each filter adds to the earlier ones, and makes the opening of a socket fail at an earlier step.
+#[test]
+#[cfg(target_arch = "x86_64")]
+fn server_whose_seccomp_filter_refuses_a_socket_serves_busy_streams() {
+    use nix::libc::{EPERM, SYS_bind, SYS_connect, SYS_socket};
+    use seccompiler::{SeccompAction, SeccompFilter, TargetArch};
+
+    isolated(|| {
+        let (listener, port) = listener("127.0.0.1:0", 1);
+        let connect = || served(&listener, Stream::connect(("127.0.0.1", port)));
+        let cases = [SYS_connect, SYS_bind, SYS_socket].map(|call| (call, [connect(), connect()]));
+        let other = Socket::new(Domain::IPV4, Type::DGRAM, None).expect("a descriptor");
+        other.set_reuse_port(true).expect("supported");
+        for (call, streams) in &cases {
+            let (rules, refuse) = ([(*call, vec![])].into(), SeccompAction::Errno(EPERM as u32));
+            let filter =
+                SeccompFilter::new(rules, SeccompAction::Allow, refuse, TargetArch::x86_64);
+            let program: Vec<_> = filter.and_then(TryInto::try_into).expect("a valid filter");
+            seccompiler::apply_filter_all_threads(&program).expect("seccomp");
+            streams.iter().for_each(|stream| requests(stream, 300));
+            assert!(dedicated(port).is_empty(), "system call {call}");
+            if *call == SYS_connect {
+                let at = listener.local_addr().expect("bound");
+                let error = other.bind(&at.into()).expect_err("the port stays closed");
+                assert_eq!(error.kind(), ErrorKind::AddrInUse);
+            }
+        }
+    });
+}
