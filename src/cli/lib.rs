@@ -55,7 +55,6 @@ pub fn main() -> ExitCode {
     let _ = rlimit::increase_nofile_limit(1 << 20);
     #[cfg(unix)]
     nohup::respect(nohup::Signal::SIGHUP);
-    let _guard = aqueduct::ExitGuard::new();
     let code = run(command);
     let stops = [ExitCode::SUCCESS, ExitCode::from(Code::Interrupted as u8)];
     log_queue::finish(!stops.contains(&code));

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender, TrySendError};
+use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::thread;
 use std::time::Duration;
 
@@ -78,10 +78,7 @@ pub(crate) fn finish(has_failed: bool) {
         true => FAILURE_TIMEOUT,
         false => STOP_TIMEOUT,
     };
-    if flushed.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
-        // The streams have had this time to deliver. The library's report about the rest would block.
-        aqueduct::set_exit_drain(Duration::ZERO);
-    }
+    let _ = flushed.recv_timeout(timeout);
 }
 
 fn channel() -> (SyncSender<Message>, Receiver<Message>) {

@@ -9,14 +9,22 @@ use std::time::{Duration, Instant};
 use crate::process::{CLIENT, Process, SERVER, Sandbox, TIMEOUT};
 use crate::store::free_addresses;
 
+fn fill(mut log: &UnixStream) {
+    log.set_nonblocking(true).unwrap();
+    while log.write(b".").is_ok() {}
+    log.set_nonblocking(false).unwrap();
+}
+
+fn start(sandbox: &Sandbox, log: &UnixStream, arguments: &str) -> Process {
+    let outputs = [(); 2].map(|()| OwnedFd::from(log.try_clone().unwrap()).into());
+    sandbox.start_writing_to(outputs, arguments)
+}
+
 /// Starts the command with both outputs on a full socket, and returns the reading end of that.
 fn start_blocked(sandbox: &Sandbox, arguments: &str) -> (Process, UnixStream) {
-    let (reader, mut writer) = UnixStream::pair().unwrap();
-    writer.set_nonblocking(true).unwrap();
-    while writer.write(b".").is_ok() {}
-    writer.set_nonblocking(false).unwrap();
-    let outputs = [(); 2].map(|()| OwnedFd::from(writer.try_clone().unwrap()).into());
-    (sandbox.start_writing_to(outputs, arguments), reader)
+    let (reader, writer) = UnixStream::pair().unwrap();
+    fill(&writer);
+    (start(sandbox, &writer, arguments), reader)
 }
 
 fn assert_all_stop<const N: usize>(nodes: [Process; N]) {
@@ -50,11 +58,25 @@ fn a_cluster_serves_and_stops() {
         sandbox.run(&format!("kv get a {flags}")).expect(0, ""),
         "b\n"
     );
-    // The exit has undelivered data to report.
+    assert_all_stop([a, b]);
+}
+
+/// The log fills just before the stop, so the first line that blocks is the library's report.
+#[test]
+fn a_node_with_undelivered_data_stops() {
+    let (sandbox, (_reader, log)) = (Sandbox::new(), UnixStream::pair().unwrap());
+    let mut addresses = free_addresses(11_000);
+    let [first, second] = [(); 2].map(|()| addresses.next().unwrap());
+    let flags = format!("--join 1={first},2={second} --insecure");
+    let [a, b] = [(1, first), (2, second)].map(|(id, listen)| {
+        let command = format!("kv node --id {id} --listen {listen} --data n{id} {flags}");
+        start(&sandbox, &log, &command)
+    });
+    let put = |timeout| format!("kv put a b --nodes {second} --timeout {timeout} --insecure");
+    sandbox.run(&put(50)).expect(0, "");
     a.signal("STOP");
-    sandbox.run(&format!(
-        "kv put a c --nodes {second} --timeout 1 {CLIENT},unknown.pub"
-    ));
+    sandbox.run(&put(1));
+    fill(&log);
     assert_all_stop([b]);
     a.signal("CONT");
     assert_all_stop([a]);
