@@ -1,6 +1,6 @@
 //! Servers whose stdout and stderr are blocked.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::thread::sleep;
@@ -65,21 +65,20 @@ fn a_cluster_serves_and_stops() {
 #[test]
 fn a_node_with_undelivered_data_stops() {
     let (sandbox, (_reader, log)) = (Sandbox::new(), UnixStream::pair().unwrap());
-    let mut addresses = free_addresses(11_000);
-    let [first, second] = [(); 2].map(|()| addresses.next().unwrap());
-    let flags = format!("--join 1={first},2={second} --insecure");
-    let [a, b] = [(1, first), (2, second)].map(|(id, listen)| {
-        let command = format!("kv node --id {id} --listen {listen} --data n{id} {flags}");
-        start(&sandbox, &log, &command)
-    });
-    let put = |timeout| format!("kv put a b --nodes {second} --timeout {timeout} --insecure");
-    sandbox.run(&put(50)).expect(0, "");
-    a.signal("STOP");
-    sandbox.run(&put(1));
+    let at = free_addresses(11_000).next().unwrap();
+    let command = format!("kv node --id 1 --listen {at} --join 1={at} --data n --insecure");
+    let node = start(&sandbox, &log, &command);
+    let flags = format!("--nodes {at} --timeout 50 --insecure");
+    let put = || sandbox.run(&format!("kv put a b {flags}")).expect(0, "");
+    put();
+    let mut watch = sandbox.start(&format!("kv watch a --after 0 {flags}"));
+    let mut events = BufReader::new(watch.child.stdout.take().unwrap()).lines();
+    assert!(events.any(|it| it.unwrap().contains("a = b")));
+    // The paused client does not acknowledge the next event.
+    watch.signal("STOP");
+    put();
     fill(&log);
-    assert_all_stop([b]);
-    a.signal("CONT");
-    assert_all_stop([a]);
+    assert_all_stop([node]);
 }
 
 #[test]
