@@ -58,7 +58,14 @@ fn a_cluster_serves_and_stops() {
         sandbox.run(&format!("kv get a {flags}")).expect(0, ""),
         "b\n"
     );
-    assert_all_stop([a, b]);
+    // A node also stops while its peer does not answer.
+    a.signal("STOP");
+    sandbox.run(&format!(
+        "kv put a c --nodes {second} --timeout 1 {CLIENT},unknown.pub"
+    ));
+    assert_all_stop([b]);
+    a.signal("CONT");
+    assert_all_stop([a]);
 }
 
 /// The log fills just before the stop, so the first line that blocks is the library's report.
