@@ -1,6 +1,6 @@
 # Compatibility with the last release. docs/UPGRADING.md states what is promised.
 
-release=897d42bd
+release=4669eb4e
 
 # Runs cargo in a copy of the release.
 released_cargo() (
@@ -88,8 +88,6 @@ step_released_programs() {
     cp Cargo.lock $copy
     git archive $release README.md docs examples | tar -x -C $copy
     cd $copy
-    mv examples/clusters/counter.rs examples
-    mv examples/http/sim_http.rs examples/ecosystem/examples
     grep -l '^```rust' README.md docs/*.md | xargs cat >manual.md
     blocks=$(grep -c '^```rust' manual.md)
     cargo clippy --lib --example={consumer,rpc} -- -D warnings

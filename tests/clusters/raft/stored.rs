@@ -5,7 +5,7 @@ mod notes;
 #[path = "../kv/fixtures/tally.rs"]
 pub(super) mod tally;
 
-use aqueduct_clusters::archive::{Archive, OTHER_BUILDS, RELEASES, since_0_3};
+use aqueduct_clusters::archive::{Archive, OTHER_BUILDS, RELEASES, since_0_3, since_0_4};
 use aqueduct_raft::{NodeConfig, NodeError, Previous, RaftNode, RequestError, Upgrade};
 
 use self::notes::{EARLY, Note, Notes, commands};
@@ -182,18 +182,35 @@ fn upgraded_raft_node_opens_and_its_backup_restores_in_any_build() {
 fn released_checksums_give_way_to_ones_that_reveal_a_changed_apply() {
     let config = |archive: &Archive| NodeConfig::new(1, [(1, "127.0.0.1:0")], archive.path(1));
     run(async move {
-        for release in since_0_3() {
+        let archive = Archive::unpack(since_0_3()[0], "tally");
+        assert!(archive.log_has(1, "checksums"));
+        let node = RaftNode::<Scaled<1>>::start(config(&archive))
+            .await
+            .unwrap();
+        assert_eq!(node.read(&Query::Sum).await, Ok(37));
+        node.shutdown().await.unwrap();
+        let error = RaftNode::<Scaled<2>>::start(config(&archive))
+            .await
+            .unwrap_err();
+        assert!(matches!(error, NodeError::OtherState { .. }), "{error}");
+    });
+}
+
+#[test]
+fn released_checksum_reveals_a_changed_apply() {
+    let config = |archive: &Archive| NodeConfig::new(1, [(1, "127.0.0.1:0")], archive.path(1));
+    run(async move {
+        for release in since_0_4() {
             let archive = Archive::unpack(release, "tally");
-            assert!(archive.log_has(1, "checksums"));
-            let node = RaftNode::<Scaled<1>>::start(config(&archive))
-                .await
-                .unwrap();
-            assert_eq!(node.read(&Query::Sum).await, Ok(37));
-            node.shutdown().await.unwrap();
+            assert!(archive.log_has(1, "checksum"));
             let error = RaftNode::<Scaled<2>>::start(config(&archive))
                 .await
                 .unwrap_err();
             assert!(matches!(error, NodeError::OtherState { .. }), "{error}");
+            let node = RaftNode::<Scaled<1>>::start(config(&archive))
+                .await
+                .unwrap();
+            assert_eq!(node.read(&Query::Sum).await, Ok(37));
         }
     });
 }

@@ -17,12 +17,14 @@ pub const CLUSTER: u128 = 0x6b76_6578;
 /// The releases, oldest first, as built with `single-term-leader`.
 const SINGLE_LEADER: &[&str] = &[
     "caf9491", "09db6343", "05ccb487", "fe9ba310", "38c18224", "929e5b1c", "6c17852b", "897d42bd",
+    "4669eb4e",
 ];
 /// The releases as built without it.
 const SEVERAL_LEADERS: &[&str] = &[
     "929e5b1c-several-leaders",
     "6c17852b-several-leaders",
     "897d42bd-several-leaders",
+    "4669eb4e-several-leaders",
 ];
 
 const BUILDS: [&[&str]; 2] = match cfg!(feature = "single-term-leader") {
@@ -36,7 +38,16 @@ pub const OTHER_BUILDS: &[&str] = BUILDS[1];
 
 /// Returns those of [`RELEASES`] that store refusals, checksums and watermarks.
 pub fn since_0_3() -> &'static [&'static str] {
-    let first = RELEASES.iter().position(|it| it.starts_with("897d42bd"));
+    since("897d42bd")
+}
+
+/// Returns those of [`RELEASES`] that store checksums of version 2, and the file `moved`.
+pub fn since_0_4() -> &'static [&'static str] {
+    since("4669eb4e")
+}
+
+fn since(commit: &str) -> &'static [&'static str] {
+    let first = RELEASES.iter().position(|it| it.starts_with(commit));
     &RELEASES[first.unwrap()..]
 }
 

@@ -11,8 +11,8 @@ use aqueduct_kv::{
 };
 use aqueduct_raft::{OpenError, RefusalCause};
 
-use super::archive::{Archive, CLUSTER, OTHER_BUILDS, RELEASES, records_of, since_0_3};
-use crate::kv::cluster::{STEP_TIMEOUT, run};
+use super::archive::{Archive, CLUSTER, OTHER_BUILDS, RELEASES, records_of, since_0_3, since_0_4};
+use crate::kv::cluster::{STEP_TIMEOUT, run, until};
 
 fn for_each<F>(releases: &[&str], name: &str, test: fn(Archive) -> F)
 where
@@ -129,6 +129,21 @@ fn stored_refusal_keeps_a_node_from_starting() {
             }
             error => panic!("{error}"),
         }
+    });
+}
+
+#[test]
+fn stored_move_does_not_undo_a_later_change_of_address() {
+    for_each(since_0_4(), "moved", |archive| async move {
+        // The setting gave node 2 the port 2, and a command then gave it the port 3.
+        let mut config = NodeConfig::new(CLUSTER, 1, archive.path(1));
+        let endpoint = endpoint().await;
+        let own = endpoint.local_addr().unwrap().to_string();
+        config.moved = [(1, own.clone()), (2, "127.0.0.1:2".into())].into();
+        let node = KvNode::start(endpoint, config).await.unwrap();
+        // One entry has all addresses that the setting changes.
+        until(|| node.status().nodes[0] == (1, own.clone())).await;
+        assert_eq!(node.status().nodes[1], (2, "127.0.0.1:3".into()));
     });
 }
 
