@@ -29,18 +29,23 @@ script() {
 
 # build_programs CARGO DIRECTORY
 build_programs() {
-    local library
-    library=$("$1" build --workspace --bin aqueduct --example={counter,echo,file_transfer} \
-        --message-format json-render-diagnostics | grep -o '[^"]*/libaqueduct-[0-9a-f]*\.rlib')
-    rustc --edition 2024 tests/checks/compat/rpc.rs --extern "aqueduct=$library" \
-        $(printf -- '-Ldependency=%s ' target/debug/build/*/*/out) -o "$2/examples/rpc"
+    local built name externs=()
+    built=$("$1" build --workspace --bin aqueduct --example={counter,echo,file_transfer} \
+        --message-format json-render-diagnostics)
+    for name in aqueduct serde tokio; do
+        externs+=(--extern "$name=$(grep -o "[^\"]*/lib$name-[0-9a-f]*\.rlib" <<<"$built")")
+    done
+    for name in rpc states; do
+        rustc --edition 2024 tests/checks/compat/$name.rs "${externs[@]}" \
+            $(printf -- '-Ldependency=%s ' target/debug/build/*/*/out) -o "$2/examples/$name"
+    done
 }
 
 # Sets $old and $new to the directories with the programs of the release and of this tree.
 need_programs() {
     local key
     old=$tools/releases/$release/debug new=$root/target/debug
-    key=$({ declare -f build_programs && cat tests/checks/compat/rpc.rs; } | sha256sum)
+    key=$({ declare -f build_programs && cat tests/checks/compat/{rpc,states}.rs; } | sha256sum)
     if ! grep -qsxF "$key" "$old/stamp"; then
         build_programs released_cargo "$old"
         echo "$key" >"$old/stamp"
@@ -76,6 +81,7 @@ step_upgrade() {
     timeout 600 tests/shell/kv_upgrade.sh {"$old","$new"}/aqueduct | sed 's/^/= /'
     timeout 600 tests/shell/kv_upgrade.sh {"$old","$new"}/aqueduct secure | sed 's/^/= secure: /'
     timeout 600 tests/shell/counter_upgrade.sh {"$old","$new"}/examples/counter | sed 's/^/= RaftNode: /'
+    timeout 600 tests/shell/states_upgrade.sh "$old" "$new" | sed 's/^/= /'
     timeout 1800 tests/shell/chain_upgrade.sh {"$old","$new"}/aqueduct | sed 's/^/= /'
 }
 
@@ -90,7 +96,7 @@ step_released_programs() {
     cd $copy
     grep -l '^```rust' README.md docs/*.md | xargs cat >manual.md
     blocks=$(grep -c '^```rust' manual.md)
-    cargo clippy --lib --example={consumer,rpc} -- -D warnings
+    cargo clippy --lib --example={consumer,rpc,states} -- -D warnings
     cargo check --examples
     cargo test --doc | tee doctests.log
     (($(grep -c '^test .* ok$' doctests.log) == blocks)) ||

@@ -1,4 +1,4 @@
-//! Parses the requests that a `RaftNode` forwards. Every one that a leader accepts must be applicable.
+//! Parses the requests that a `RaftNode` forwards. Every proposal that a leader accepts must be applicable.
 
 #![no_main]
 

@@ -63,7 +63,8 @@ impl ClientConfig {
     }
 }
 
-/// The replica to send a read to. Every choice is linearizable.
+/// The replica to send a read to. Every choice is linearizable. A replica whose state differs from the
+/// head's sends the read there.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ReadFrom {
@@ -354,7 +355,7 @@ impl Shared {
         let (mut chains, mut pause) = (self.chain.clone(), PAUSE_MIN);
         // Another member can serve a read, but only the head can serve a write.
         let stall = (method == READ).then(|| read_stall(*self.read_latency(), self.timeout));
-        let mut incompatible = BTreeSet::new();
+        let (mut incompatible, mut needs_head) = (BTreeSet::new(), false);
         for attempt in 0.. {
             if self.is_replaced.load(Ordering::Relaxed) {
                 attempts.why = Some("the control plane now has another chain of this name".into());
@@ -362,7 +363,11 @@ impl Shared {
                 continue;
             }
             let chain = chains.borrow_and_update().clone();
-            let member = &chain.members[choose(&chain, attempt)];
+            let position = match std::mem::take(&mut needs_head) {
+                true => 0,
+                false => choose(&chain, attempt),
+            };
+            let member = &chain.members[position];
             let began = self.clock.now();
             // If this future is cancelled, the request may have been sent.
             let before = std::mem::replace(&mut attempts.maybe_applied, true);
@@ -391,6 +396,10 @@ impl Shared {
                 }
                 Ok(Reply::Rejected(Rejection::Invalid(why))) => {
                     return Err(ChainError::Invalid(why));
+                }
+                Ok(Reply::Rejected(Rejection::OtherState)) if position > 0 => {
+                    needs_head = true;
+                    continue;
                 }
                 Ok(Reply::Rejected(rejection)) => rejection.to_string(),
                 Err(RpcError::Remote(it))

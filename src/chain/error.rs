@@ -79,8 +79,8 @@ pub enum NodeError {
     #[error(
         "the state after write {index} differs from that of this replica's last run. If `apply` has \
          changed, run the old program, and give the new rule a new command. If the program only writes \
-         the same values differently, or `apply` is not deterministic, set `accept_loss` to {loss}. The \
-         replica then takes the chain's state, or keeps the new one if it restarts the chain"
+         the same values differently, or the last run's state was wrong, set `accept_loss` to {loss}. The \
+         replica then keeps the new state"
     )]
     #[non_exhaustive]
     OtherState {

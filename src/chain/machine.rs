@@ -110,10 +110,6 @@ impl<S: StateMachine> State<S> {
         &self.machine
     }
 
-    pub(crate) fn into_machine(self) -> S {
-        self.machine
-    }
-
     /// Applies the next write. `command` is the result of [`Write::decode`].
     pub(crate) fn apply(&mut self, write: &Write, command: Option<S::Command>) -> Outcome {
         self.index += 1;

@@ -75,8 +75,8 @@ use crate::wire::NodeStatus;
 /// [`StateMachine`] describes. If its types differ in that way from a member's, it stops with
 /// [`NodeError::Incompatible`] before it joins. A client's calls fail if a replica would misread
 /// them. A replica does not start if its `apply` gives another state than it did before; see
-/// [`NodeError::OtherState`]. If its state differs from its predecessor's, it leaves the chain, and
-/// joins again with a copy of the tail's. Each member before it delays that by up to half a second.
+/// [`NodeError::OtherState`]. If its state differs from the head's, it stays a member and sends its
+/// readers to the head. [`NodeStatus::problem`] then says on every member who agrees with whom.
 ///
 /// A snapshot of your own type is read back before it replaces the log, which takes memory for a
 /// second copy of the state. If it is unreadable, the replica stops and keeps its log. `Store`
@@ -139,7 +139,7 @@ impl<S: StateMachine> ChainNode<S> {
         let (mut storage, contents) = opening.await?;
         let retained = disk::retained_bytes(&config, &storage);
         let (state, committed) = (contents.state, contents.committed);
-        let auditor = audit::open::<S>(&config, &storage, &schema, state.index())?;
+        let auditor = audit::open::<S>(&config, &storage, state.index())?;
         let restoring = move || {
             Ok(Replica::restore(
                 state,

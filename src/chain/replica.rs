@@ -80,6 +80,9 @@ pub enum Rejection {
     /// The input is malformed or contradicts the log.
     #[error("{0}")]
     Invalid(String),
+    /// The head must serve the read.
+    #[error("the replica's state differs from the head's")]
+    OtherState,
 }
 
 /// How to answer a query linearizably.
@@ -487,7 +490,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn check_serving(&self, now: Time, has_role: bool) -> Result<(), Rejection> {
-        if !has_role || self.doubt().is_some() {
+        if !has_role {
             Err(Rejection::Role(self.role))
         } else if !self.has_lease(now) {
             Err(Rejection::NoLease)

@@ -26,8 +26,10 @@ pub(crate) const LINK: u16 = 6;
 pub(crate) const REACH: u16 = 7;
 /// Takes `()` and returns the replica's `Interface`.
 pub(crate) const INTERFACE: u16 = 8;
-/// Takes an epoch and returns the `Report` of the replica's checksums, if it takes any.
-pub(crate) const CHECKSUMS: u16 = 10;
+/// Only a replica of 0.4.0 serves it. It takes an epoch, and says whether its state has differed.
+pub(crate) const RETIRED_CHECKSUMS: u16 = 10;
+/// Takes an epoch, and the caller's ID and `Checksums`. The head returns its `Split`.
+pub(crate) const COMPARE: u16 = 11;
 
 /// The version of these messages. It lies outside the range of versions that Raft uses.
 const WIRE_VERSION: u16 = 0x4301;
@@ -53,8 +55,8 @@ pub struct NodeStatus {
     pub committed: u64,
     /// Whether it is a member with a valid lease.
     pub is_serving: bool,
-    /// What keeps it from serving or from committing writes, if that is known. Otherwise it says so if its
-    /// state has differed from its predecessor's in the last ten minutes.
+    /// What keeps it from serving or from committing writes, if that is known. Otherwise it says who agrees
+    /// with whom, while the members' states differ.
     pub problem: Option<String>,
 }
 

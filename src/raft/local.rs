@@ -13,6 +13,7 @@ mod stop;
 mod term;
 mod unserved;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ use crate::log::RedbLog;
 use crate::monitor::Monitor;
 use crate::net::RaftNet;
 use crate::net::reads::ReadBatcher;
+use crate::timing::elections::is_quorum;
 use crate::types::leader_mode::{LeaderId, LogId, Membership};
 use crate::types::{NetTypes, RaftOf};
 
@@ -104,6 +106,11 @@ impl<C: BasicTypes> LocalNode<C> {
     /// Returns the latest membership that this node knows.
     pub fn members(&self) -> Membership {
         self.monitor.server().membership_config.membership().clone()
+    }
+
+    /// Returns whether these nodes include a majority of the voters.
+    pub(crate) fn is_quorum(&self, ids: &BTreeSet<u64>) -> bool {
+        is_quorum::<C>(&self.monitor.server().membership_config, ids)
     }
 
     /// Returns whether the latest membership that this node knows of includes it.

@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 mod digest;
 mod encoded;
+pub(crate) mod query;
 pub(crate) mod schema;
 pub(crate) mod sessions;
 mod upgrade;
@@ -14,7 +15,7 @@ pub use self::encoded::Machine;
 pub(crate) use self::encoded::{Response, Versions};
 pub use self::upgrade::{Previous, Upgrade};
 
-/// The largest encoded command.
+/// The largest encoded command, and the largest query or answer that passes between members.
 pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
 
 /// A deterministic state machine, of which every Raft node or chain replica runs a copy.
@@ -79,19 +80,21 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
 /// A restart applies the latest commands again, so a changed `apply` would rewrite history. Give a
 /// new rule a new command or an [`Upgrade`] instead.
 ///
-/// To notice a mistake, each node takes checksums of its whole state, as a snapshot would restore it.
-/// They include all text and the order of every sequence, but not the order within a map or set. A type
+/// To notice a mistake, each node takes checksums of its state, as a snapshot would restore it. They
+/// include all text and the order of every sequence, but not the order within a map or set. A type
 /// counts as a set if its name ends in `Set`. They also reveal a changed type that the shapes do not show.
+///
+/// No node can know which state is right, so a checksum never changes a state or stops a running node.
 ///
 /// | Finding | What happens |
 /// |---|---|
-/// | A follower's state differs from the leader's | It takes a copy of the leader's, and its reads wait until then. It keeps voting and storing entries. If it is elected meanwhile, it hands over, and keeps its state only if no other voter can lead |
-/// | The copy has another checksum there too | The two hosts only write equal values differently, as in different time zones. They stop comparing until one restarts |
-/// | A replay gives another state than the last run had | `start` fails with `NodeError::OtherState`. If the structure of the state has changed, as with a new variant, the node takes a copy instead |
+/// | A replay gives another state than the last run had | `start` fails with `NodeError::OtherState` |
+/// | Members have different states | Every member reports who agrees with whom, for as long as that lasts |
+/// | A member's state differs from the leader's or the head's | That node answers its linearizable reads. The member keeps voting, storing and applying |
+/// | A majority of the voters agree with each other, and not with the Raft leader | The leader hands over to one of them |
 ///
-/// The leader's state counts, because clients have seen its responses. If that leader stops before the
-/// difference is noticed, the next leader's counts, even if it contradicts a response. The follower and
-/// the leader report a difference for ten minutes. Repeated copies take less than half of the leader's link.
+/// States also differ if they only write equal values differently. So does a `DateTime<Local>` on
+/// hosts in different time zones, and a state that a new release writes as another variant.
 ///
 /// A checksum clones, encodes and decodes the state, so it needs as much memory as a snapshot. If it takes
 /// more than 40 ms, the next one comes after 25 to 50 times as long. These differences are not detected:
@@ -99,7 +102,7 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
 /// * Those in a field with `#[serde(skip)]` or in a response alone, and those that are overwritten before
 ///   the next checksum.
 /// * Those in a state whose encoding varies, such as a `HashMap` that is written as a sequence or as text.
-/// * Those between members whose states have different structures, until the rollout has ended.
+/// * Those in the order within a map or set, even if the type keeps that order, as `IndexMap` does.
 /// * Those in a replay after the last checksum before a crash.
 /// * Those between members whose state takes over a second to clone, or in a chain a quarter of a lease.
 ///

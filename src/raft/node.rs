@@ -18,7 +18,6 @@ mod state;
 mod store;
 mod window;
 
-use std::any::Any;
 use std::marker::PhantomData;
 use std::net::UdpSocket;
 use std::path::Path;
@@ -34,20 +33,21 @@ pub use self::format::recode_snapshot;
 pub use self::protocol::apply_proposals;
 pub use self::recovery::RestoreError;
 pub use self::running::NodeStatus;
-use self::running::{Forms, Running, Written};
+use self::running::{Forms, Running, Source, Written};
 use self::runtime::NodeRuntime;
 use self::state::State;
 use crate::directory::restore::Restored;
 use crate::local::{Leader, Members};
 use crate::log::{LogConfig, RedbLog};
-use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions};
+use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions, query};
 
 /// A member of a Raft cluster, with its copy of the state `S` in memory.
 ///
 /// It keeps the log and snapshots in its directory. Clones share the node, and dropping the last one
 /// stops it. Every request ends within [`NodeConfig::timeout`].
 ///
-/// The node has its own threads. Only [`StateMachine::query`] runs on its caller's thread.
+/// The node has its own threads. Only [`StateMachine::query`] runs on its caller's thread, unless the
+/// leader answers for another member.
 ///
 /// ```
 /// # mod aqueduct { pub use aqueduct_raft as raft; }
@@ -83,6 +83,7 @@ use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions};
 /// | Members | 256, with addresses of 260 bytes | The change is refused |
 /// | A command | 4 MiB | [`RequestError::Invalid`] |
 /// | A response to [`RaftNode::submit`] | 4 MiB | [`RequestError::UnreadableResponse`] |
+/// | A query or answer that [`RaftNode::read`] passes to the leader | 4 MiB | [`RequestError::Invalid`] |
 /// | Uncommitted writes | 1,024, or 8 MiB | Others wait for up to half of their timeout |
 /// | Requests that a node forwards at once | 240 reads and 240 writes | Others wait |
 /// | Sessions | 16,384, with 64 MiB of unacknowledged responses | One is evicted |
@@ -165,20 +166,36 @@ impl<S: StateMachine> RaftNode<S> {
 
     /// Reads a state that includes every write that completed before the call. Call it on any member.
     ///
+    /// If this node's [state differs](StateMachine#changing-apply) from the leader's, the leader answers.
+    ///
     /// # Errors
-    /// [`RequestError::Unavailable`], [`RequestError::NotUpgraded`] or [`RequestError::Stopped`].
+    /// [`RequestError::Unavailable`], [`RequestError::NotUpgraded`] or [`RequestError::Stopped`]. If the
+    /// leader must answer, a query or answer that postcard cannot carry is [`RequestError::Invalid`].
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn read(&self, query: &S::Query) -> Result<S::Answer, RequestError> {
         let running = self.running()?;
         let newest = running.versions().1;
-        let answer = Self::answer(&*running.current_state(0).await?, newest, query);
-        if let Ok(answer) = answer {
-            return Ok(answer);
+        let encode = || {
+            let encoded = Postcard.encode_within(query, COMMAND_BYTES_MAX);
+            encoded.map_err(|it| it.to_string())
+        };
+        // In the second round, the leader waits for the upgrade, or says which member prevents it.
+        for version in [0, newest] {
+            let answer = match running.read(version, &encode).await? {
+                Source::Here(state) => Self::answer(&state, newest, query).ok(),
+                Source::Leader(answer) => {
+                    let answer = answer.map(|it| Postcard.decode(&it)).transpose();
+                    answer.map_err(RequestError::not_passed)?
+                }
+            };
+            if let Some(answer) = answer {
+                return Ok(answer);
+            }
         }
-        // The leader waits for the upgrade, or says which member prevents it.
-        Self::answer(&*running.current_state(newest).await?, newest, query)
+        let why = "the cluster runs a later version of the state machine than this program";
+        Err(RequestError::NotUpgraded(why.into()))
     }
 
     /// Reads this node's state, which may be stale, and may go back after a restart. It needs no
@@ -283,7 +300,7 @@ impl<S: StateMachine> RaftNode<S> {
     }
 
     /// Writes a backup with every write that completed before the call, and returns its last index.
-    /// Call it on any member.
+    /// Call it on any member whose state does not [differ](StateMachine#changing-apply) from the leader's.
     ///
     /// The file is synced before it appears at `path`. It replaces an earlier backup of the same cluster,
     /// but no other file ([`io::ErrorKind::AlreadyExists`]). A restored cluster counts as another one.
@@ -299,7 +316,8 @@ impl<S: StateMachine> RaftNode<S> {
         running.backup(path.as_ref().into(), true).await
     }
 
-    /// Like [`RaftNode::backup`], with this node's state, which may be stale. It needs no majority.
+    /// Like [`RaftNode::backup`], with this node's state, which may be stale or differ from the
+    /// leader's. It needs no majority.
     ///
     /// # Errors
     /// As [`RaftNode::backup`].
@@ -422,11 +440,8 @@ impl<S: StateMachine> RaftNode<S> {
     }
 
     fn answer(state: &State, newest: usize, query: &S::Query) -> Result<S::Answer, RequestError> {
-        let (machine, version): (&dyn Any, _) = (&*state.machine, state.stage.version());
-        let answer = match version == newest {
-            true => machine.downcast_ref().map(|it: &S| it.query(query)),
-            false => S::previous().and_then(|it| it.0.query(machine, query)),
-        };
+        let version = state.stage.version();
+        let answer = query::answer::<S>(&*state.machine, version == newest, query);
         let why = || format!("version {version} of the state machine cannot answer this query");
         answer.ok_or_else(|| RequestError::NotUpgraded(why()))
     }

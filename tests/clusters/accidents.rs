@@ -9,11 +9,13 @@
 //! 1. No successful answer contradicts an acknowledged write, unless the operator has accepted its
 //!    loss. A restore accepts the loss of the writes after the backup. A recovery accepts the loss of
 //!    writes whose directories were all destroyed.
-//! 2. The advice makes all nodes working members again, which have all other writes. They also agree
-//!    on the state, although the `apply` of the `RaftNode` differs between them now and then.
+//! 2. The advice makes all nodes working members again, which have all other writes.
 //! 3. In a trouble, a write succeeds [in time](interruption::WRITE_TIMEOUT) while a majority of the voters
 //!    runs, is connected and has working disks. A chain needs its control plane, one such member, and
 //!    no member with a slow disk.
+//! 4. If the program [goes wrong](divergence::Diverging) at the leader, the head, a follower or a
+//!    majority, every node reports that, keeps its own state and stays a member. All reads then give the
+//!    leader's state, which in a Raft cluster is that of the majority. The other claims hold meanwhile.
 //!
 //! # Accidents that are left out
 //!
@@ -33,10 +35,12 @@
 
 mod chain;
 mod clients;
+mod divergence;
 mod driver;
 mod faults;
 mod interruption;
 mod machine;
+mod map;
 mod process;
 mod quorum;
 mod raft_node;
@@ -80,7 +84,7 @@ fn search<O: Operator>() {
         for _ in 0..at_once {
             scope.spawn(|| {
                 while let Some(seed) = next() {
-                    if !driver::passes::<O>(seed, &Plan::draw(seed, tier(2, 4))) {
+                    if !driver::passes::<O>(seed, &Plan::draw::<O>(seed, tier(2, 4))) {
                         failed.lock().unwrap().push(seed);
                     }
                 }

@@ -1,12 +1,11 @@
-//! The task that takes a replica's checksums, and compares them with its predecessor's.
-//!
-//! A replica whose state is in doubt leaves the chain, and takes the tail's state when it joins again.
+//! The task that takes a replica's checksums, and compares them with those of the other members.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aqueduct_net::system_clock;
-use aqueduct_raft::internal::{AUDIT_TICK, Audit, Machine, Report, Sample, Sampler, Schema};
-use aqueduct_rpc::msg::Postcard;
+use aqueduct_raft::internal::{AUDIT_TICK, Audit, Machine, Sample, Sampler, Split};
+use aqueduct_rpc::msg::{Postcard, RpcError, code};
 use tokio::time::{sleep, timeout};
 
 use super::config::NodeConfig;
@@ -14,28 +13,22 @@ use super::shared::{Job, Shared};
 use crate::error::NodeError;
 use crate::loss::Loss;
 use crate::machine::StateMachine;
-use crate::membership::Role;
+use crate::membership::{Chain, Member};
 use crate::replica::{Auditor, Replica};
 use crate::storage::{Storage, blocking};
 use crate::store::is_store;
-use crate::wire::CHECKSUMS;
+use crate::wire::{COMPARE, RETIRED_CHECKSUMS};
 
 /// Continues from the stored checksum, with the state after the write `index`.
 pub(super) fn open<S: StateMachine>(
     config: &NodeConfig,
     storage: &Storage,
-    schema: &Schema,
     index: u64,
 ) -> Result<Auditor, NodeError> {
     if is_store::<S>() {
         return Ok(Auditor::default());
     }
-    let audit = Audit::open(
-        config.id,
-        schema.layouts(),
-        storage.checksum().as_deref(),
-        system_clock::boot,
-    );
+    let audit = Audit::open(config.id, storage.checksum().as_deref());
     let audit = audit.map_err(|why| storage.damaged_log(why))?;
     // A clone holds up the renewal of the lease.
     let sampler = Sampler::new(index, config.lease / 4, system_clock::boot);
@@ -65,17 +58,15 @@ pub(super) async fn run<S: StateMachine>(shared: Arc<Shared<S>>) -> Result<(), N
     }
     loop {
         take_checksum(&shared, Sampler::poll).await?;
-        if let Ok(Some(response)) = timeout(shared.config.lease, ask(&shared)).await {
-            compare(&shared, response).await?;
+        let membership = shared.membership.borrow().clone();
+        match membership.map(|(chain, lease)| (chain.role(lease), chain)) {
+            Some((role, chain)) if role.is_head() => lead(&shared, &chain).await?,
+            Some((role, chain)) if role.is_member() => {
+                let _ = timeout(shared.config.lease, follow(&shared, &chain)).await;
+            }
+            _ => {}
         }
         shared.run_job(Job::Audit).await;
-        shared.with(|core| {
-            let role = core.replica.role();
-            if role.is_member() && role != Role::Sole {
-                let why = core.replica.doubt().map(Audit::describe);
-                core.must_leave = core.must_leave.take().or(why);
-            }
-        });
         sleep(AUDIT_TICK).await;
     }
 }
@@ -93,30 +84,68 @@ pub(super) async fn take_checksum<S: StateMachine>(
     Ok(())
 }
 
-/// Returns the epoch, and the ID and the report of the predecessor.
-async fn ask<S: StateMachine>(shared: &Shared<S>) -> Option<(u64, u64, Report)> {
-    let (chain, lease) = shared.membership.borrow().clone()?;
-    let (peer, body) = (
-        chain.predecessor(lease)?,
-        Postcard.encode_unchecked(&chain.epoch).ok()?,
-    );
-    let report: Option<_> = shared.peers.call(peer, CHECKSUMS, body).await.ok()?.ok()?;
-    Some((chain.epoch, peer.id, report?))
+/// Sends this replica's checksums to the head, and takes its split.
+async fn follow<S: StateMachine>(shared: &Shared<S>, chain: &Chain) -> Option<()> {
+    let own = shared.lock().replica.audit()?.own().clone();
+    let request = Postcard.encode_unchecked(&(chain.epoch, shared.config.id, own));
+    let calling = shared
+        .peers
+        .call(chain.members.first()?, COMPARE, request.ok()?);
+    let split = match calling.await {
+        Ok(split) => split.ok()?,
+        // A head of 0.4.0 compares nothing with this replica.
+        Err(RpcError::Remote(it)) if it.code == code::UNKNOWN_METHOD => Split::default(),
+        Err(_) => return None,
+    };
+    shared.lock().replica.audit_mut()?.follow(split);
+    Some(())
 }
 
-async fn compare<S: StateMachine>(
-    shared: &Shared<S>,
-    (epoch, peer, report): (u64, u64, Report),
-) -> Result<(), NodeError> {
-    let contradicted = shared.with(|core| {
-        let differs = !core.has_panicked && core.replica.audit()?.contradicts(&report);
-        differs.then(|| core.replica.state().machine().clone())
+/// Compares the members' checksums.
+async fn lead<S: StateMachine>(shared: &Shared<S>, chain: &Chain) -> Result<(), NodeError> {
+    let members = BTreeSet::from_iter(chain.members.iter().map(|it| it.id));
+    let compared = shared.with(|core| {
+        let audit = core.replica.audit_mut().filter(|_| !core.has_panicked)?;
+        let split = audit.compare(&members);
+        let is_news = audit.is_news(&split);
+        Some((
+            split,
+            is_news.then(|| core.replica.state().machine().clone()),
+        ))
     });
-    if let Some(state) = contradicted
+    let Some((mut split, state)) = compared else {
+        return Ok(());
+    };
+    if let Some(state) = state
         && blocking(move || Ok(Audit::varies(&state))).await?
     {
-        shared.lock().replica.audit_mut().map(Audit::on_varied);
+        shared.lock().replica.on_varied();
+        split = Split::default();
     }
-    shared.lock().replica.compare(epoch, peer, &report);
+    if let Some(audit) = shared.lock().replica.audit_mut() {
+        audit.adopt(split);
+    }
     Ok(())
+}
+
+/// Returns whether a joiner that asks for the whole state would overwrite its own because of a checksum,
+/// as a replica of 0.4.0 does.
+pub(super) async fn would_overwrite_its_state<S: StateMachine>(
+    shared: &Shared<S>,
+    epoch: u64,
+    joiner: &Member,
+) -> Result<bool, RpcError> {
+    /// Its third field says whether the replica's state has differed.
+    type Report = (u64, Vec<u64>, bool, Vec<(u64, u64)>, Option<(u64, u64)>);
+    let request = Postcard.encode_unchecked(&epoch);
+    let request = request.map_err(|it| RpcError::NotSent(it.to_string()))?;
+    let calling = shared
+        .peers
+        .call::<Option<Report>>(joiner, RETIRED_CHECKSUMS, request);
+    match calling.await {
+        Ok(Ok(report)) => Ok(report.is_some_and(|it| it.2)),
+        Ok(Err(rejection)) => Err(RpcError::NotSent(rejection.to_string())),
+        Err(RpcError::Remote(it)) if it.code == code::UNKNOWN_METHOD => Ok(false),
+        Err(error) => Err(error),
+    }
 }

@@ -59,8 +59,7 @@ pub struct NodeConfig {
     ///
     /// Take the value from the [`Conflict`](crate::Conflict::loss) with which the replica has
     /// stopped. It applies only to those writes. The value in a [`NodeError::OtherState`] instead
-    /// lets the replica start. It takes the chain's state, and keeps the one that its program has rebuilt
-    /// only if it restarts the chain.
+    /// lets the replica start. It keeps the state that its program has rebuilt.
     pub accept_loss: Option<Loss>,
     /// The key of each replica, which a secure endpoint requires. Only the holder of a replica's key
     /// can replicate under its ID. An ID may have several keys, for rotation. Every other

@@ -5,7 +5,7 @@ mod join;
 use std::future::ready;
 use std::sync::Arc;
 
-use aqueduct_raft::internal::{Audit, Sampler};
+use aqueduct_raft::internal::Sampler;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
 
@@ -14,9 +14,9 @@ use super::config::NodeConfig;
 use super::shared::{Job, Shared};
 use crate::error::NodeError;
 use crate::machine::StateMachine;
-use crate::membership::{Role, Stamp};
+use crate::membership::Stamp;
 use crate::replica::BACKLOG_BYTES;
-use crate::storage::{Storage, blocking};
+use crate::storage::Storage;
 
 type Checkpointed = Result<(u64, u64), NodeError>;
 
@@ -102,21 +102,6 @@ impl<S: StateMachine> Disk<S> {
         self.storage.save_checksum(unsaved).await
     }
 
-    /// Ends the doubt of the only member. It stores its state, because a replay might give yet another.
-    async fn keep_state(&mut self) -> Result<(), NodeError> {
-        let state = self.shared.with(|core| {
-            let is_kept = core.replica.doubt().is_some() && core.replica.role() == Role::Sole;
-            is_kept.then(|| core.replica.state().clone())
-        });
-        if let Some(state) = state {
-            self.finish_checkpoint().await?;
-            let checkpointed = blocking(self.storage.checkpoint(state)).await;
-            self.on_checkpoint(Ok(checkpointed)).await?;
-            (self.shared).with(|core| core.replica.audit_mut().map(Audit::on_kept));
-        }
-        Ok(())
-    }
-
     async fn append(&mut self) -> Result<(), NodeError> {
         let batch = self
             .shared
@@ -184,7 +169,6 @@ impl<S: StateMachine> Disk<S> {
                 let _ = done.send(self.join(stamp, &offer).await?);
             }
             Job::Audit(done) => {
-                self.keep_state().await?;
                 self.save_checksum(false).await?;
                 let _ = done.send(());
             }

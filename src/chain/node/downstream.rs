@@ -5,13 +5,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aqueduct_raft::internal::Machine;
 use aqueduct_rpc::msg::tokio::BodyWriter;
 use aqueduct_rpc::msg::{CallOptions, Class};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use super::audit::would_overwrite_its_state;
 use super::frames::{FrameReader, LinkError};
 use super::shared::Shared;
 use crate::error::NodeError;
@@ -19,6 +19,7 @@ use crate::machine::{State, StateMachine};
 use crate::membership::{Chain, Member};
 use crate::replica::{BATCH_BYTES, Replica};
 use crate::snapshot::{Snapshot, fingerprint};
+use crate::store::is_store;
 use crate::wire::{Frame, LINK, Upward, frame};
 
 const RETRY_MIN: Duration = Duration::from_millis(10);
@@ -75,6 +76,9 @@ impl<S: StateMachine> Downstream<'_, S> {
                 }
             }
         };
+        if start.is_none() && !is_store::<S>() {
+            self.check_joiner().await?;
+        }
         let state = self.with(|replica| match start {
             Some(index) => replica.open_downstream_after(index),
             None => replica.open_downstream(),
@@ -93,6 +97,18 @@ impl<S: StateMachine> Downstream<'_, S> {
             ended = self.send(state, writer) => ended,
             ended = receiving => ended,
         }
+    }
+
+    /// Fails if a copy of the state would replace the joiner's own, which may be the right one.
+    async fn check_joiner(&self) -> Result<(), LinkError> {
+        let (shared, id) = (self.shared, self.successor.id);
+        let asking = would_overwrite_its_state(shared, self.chain.epoch, self.successor);
+        if timeout(shared.config.lease, asking).await?? {
+            tracing::warn!("replica {id} gets no copy over its differing state; upgrade it");
+            sleep(shared.config.lease).await;
+            return Err("the joiner's state differs".into());
+        }
+        Ok(())
     }
 
     async fn open(&self) -> Result<(BodyWriter, FrameReader), LinkError> {
@@ -150,15 +166,10 @@ impl<S: StateMachine> Downstream<'_, S> {
         writer: &mut BodyWriter,
     ) -> Result<(), LinkError> {
         let (chain, (chunks, mut queue)) = (self.chain.id, mpsc::channel(2));
-        let (index, is_audited) = (state.index(), self.shared.lock().replica.audit().is_some());
         let encoding = move || {
             // The joiner refuses what it cannot decode, but could misread a state that omits a field.
             fingerprint(&state).inspect_err(|error| tracing::error!(%error))?;
-            let (snapshot, mut chunks) = (Snapshot { chain, state }, Chunks(chunks));
-            snapshot.write(&mut chunks)?;
-            // The link sends heartbeats until `chunks` is dropped.
-            let machine = Box::new(snapshot.state.into_machine());
-            Ok::<_, io::Error>(is_audited.then(|| machine.digest()).flatten())
+            Snapshot { chain, state }.write(&mut Chunks(chunks))
         };
         let encoding = tokio::task::spawn_blocking(encoding);
         loop {
@@ -169,9 +180,7 @@ impl<S: StateMachine> Downstream<'_, S> {
             };
             writer.send(frame(&next)).await?;
         }
-        if let Some(digest) = encoding.await?? {
-            self.with(|replica| replica.audit_mut().map(|it| it.on_sent((index, digest))))?;
-        }
+        encoding.await??;
         Ok(writer.send(frame(&Frame::Install)).await?)
     }
 }

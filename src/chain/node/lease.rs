@@ -274,9 +274,7 @@ impl<S: StateMachine> Participant<'_, S> {
             return true;
         };
         let watchdog = shared.lock().watchdog.clone();
-        let is_pausing = (shared.lock().replica.audit())
-            .is_some_and(|it| it.doubt().is_some() && !it.may_copy());
-        if is_pausing || !watchdog.may_join(shared.now()) {
+        if !watchdog.may_join(shared.now()) {
             return false;
         } else if watchdog.has_failed() && !progress::is_reached_by(shared, tail, me).await {
             let text = format!(

@@ -19,7 +19,7 @@ pub enum Problem {
     Unreachable,
     /// The membership does not let the replica join or restart the chain yet.
     Wait(Wait),
-    /// Its state has differed from its predecessor's or from its last run's.
+    /// The members' states differ.
     OtherState,
     /// The directory is from an earlier chain of this name, so the replica has stopped.
     EarlierChain,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aqueduct_net::tokio::Listener;
-use aqueduct_raft::internal::LargeRequests;
+use aqueduct_raft::internal::{Checksums, LargeRequests, Split};
 use aqueduct_rpc::internal::reserve_for_nodes;
 use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, RpcServer, Service};
 use aqueduct_rpc::msg::{Codec, CodecError, Hello, Postcard, ServerConfig, Status, code};
@@ -23,7 +23,7 @@ use crate::machine::{MESSAGE_BYTES_MAX, Outcome, StateMachine, Write};
 use crate::membership::{Member, Stamp};
 use crate::replica::{Ack, Read, Rejection};
 use crate::wire::{
-    BODY_BYTES_MAX, CHECKSUMS, Frame, INTERFACE, LINK, REACH, READ, STATUS, VERSION, WRITE,
+    BODY_BYTES_MAX, COMPARE, Frame, INTERFACE, LINK, REACH, READ, STATUS, VERSION, WRITE,
     wants_other_chain,
 };
 
@@ -91,7 +91,7 @@ impl<S: StateMachine> ReplicaService<S> {
         if key.is_none() && !shared.config.replica_keys.is_empty() {
             return Err(refused("this needs a client key or certificate"));
         }
-        match !matches!(cx.method, LINK | REACH | CHECKSUMS) || shared.peers.is_replica(key) {
+        match !matches!(cx.method, LINK | REACH | COMPARE) || shared.peers.is_replica(key) {
             true => Ok(()),
             false => Err(refused(NOT_PREDECESSOR)),
         }
@@ -133,10 +133,11 @@ impl<S: StateMachine> ReplicaService<S> {
                 link.unwrap_or_else(|_| Err(refused("the replica is in an earlier epoch")))
             }
             INTERFACE => respond(&Ok(&self.interface)),
-            CHECKSUMS => {
-                let epoch = request(body).await?;
-                respond(&epoch.and_then(|it| self.shared.lock().replica.report(it)))
-            }
+            COMPARE => respond(
+                &request(body)
+                    .await?
+                    .and_then(|it| self.on_checksums(cx, it)),
+            ),
             _ => Err(Status::refused(code::UNKNOWN_METHOD, "unknown method")),
         }
     }
@@ -166,8 +167,13 @@ impl<S: StateMachine> ReplicaService<S> {
 
     async fn read(&self, query: &S::Query) -> Result<S::Answer, Rejection> {
         let shared = &self.shared;
+        let head =
+            (shared.membership.borrow().as_ref()).and_then(|it| Some(it.0.members.first()?.id));
         let (index, epoch) = {
             let replica = &shared.lock().replica;
+            if head.is_some_and(|head| replica.audit().is_some_and(|it| it.differs_from(head))) {
+                return Err(Rejection::OtherState);
+            }
             match replica.read(shared.now(), query)? {
                 Read::Now => return Ok(replica.state().machine().query(query)),
                 Read::After(index) => (index, replica.epoch()),
@@ -182,7 +188,7 @@ impl<S: StateMachine> ReplicaService<S> {
             Some(()) = self.query_version() => {}
         }
         let core = shared.lock();
-        match core.has_panicked || core.replica.doubt().is_some() {
+        match core.has_panicked {
             true => Err(Rejection::Role(core.replica.role())),
             false => Ok(core.replica.state().machine().query(query)),
         }
@@ -205,6 +211,21 @@ impl<S: StateMachine> ReplicaService<S> {
         match core.stamp.chain == chain {
             true => core.replica.version(self.shared.now()),
             false => Err(Rejection::Invalid("the replica is in another chain".into())),
+        }
+    }
+
+    /// Keeps the checksums of a member for the next comparison, and returns the result of the last.
+    fn on_checksums(
+        &self,
+        cx: &CallCx,
+        (epoch, id, theirs): (u64, u64, Checksums),
+    ) -> Result<Split, Rejection> {
+        let is_caller =
+            |it: &Member| it.id == id && self.shared.peers.is_key_of(it, cx.peer_key.clone());
+        let membership = self.shared.membership.borrow().clone();
+        match membership.is_some_and(|it| it.0.members.iter().any(is_caller)) {
+            true => self.shared.lock().replica.on_checksums(epoch, id, theirs),
+            false => Err(Rejection::Invalid("the caller is no member".into())),
         }
     }
 

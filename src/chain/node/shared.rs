@@ -81,7 +81,7 @@ pub(super) enum Job {
     Claim(Stamp, oneshot::Sender<()>),
     /// Prepares a joiner for the tail's writes. The result is the value for `Upward::Start`.
     Join(Stamp, Offer, oneshot::Sender<Option<u64>>),
-    /// Stores the latest checksum of the state, and ends the doubt of the only member.
+    /// Stores the latest checksum of the state.
     Audit(oneshot::Sender<()>),
     /// Stores a part of a snapshot.
     Chunk { bytes: Bytes, is_first: bool },
@@ -102,7 +102,7 @@ impl<S: StateMachine> Core<S> {
 
     fn is_serving(&self, now: Time) -> bool {
         let replica = &self.replica;
-        replica.role().is_member() && replica.has_lease(now) && replica.doubt().is_none()
+        replica.role().is_member() && replica.has_lease(now)
     }
 
     /// Returns the most urgent problem, and its description.
@@ -119,8 +119,8 @@ impl<S: StateMachine> Core<S> {
             .map(|it| (Problem::Fault(it), it.to_string()));
         let left = || Some((Problem::Left, self.failure.clone()?));
         let known = self.problem.clone().or_else(left);
-        let differed = self.replica.audit().and_then(Audit::problem);
-        let differed = differed.map(|index| (Problem::OtherState, Audit::describe(index)));
+        let differed = self.replica.audit().and_then(Audit::difference);
+        let differed = differed.map(|split| (Problem::OtherState, split.to_string()));
         lapsed
             .or(fault)
             .or(known.filter(|_| !self.is_serving(now)))

@@ -1,9 +1,9 @@
 //! Connects a replica to an [`Audit`], which notices that its writes give another state than before,
-//! or than they gave its predecessor.
+//! or than they gave another member.
 
 use std::hash::{Hash, Hasher};
 
-use aqueduct_raft::internal::{Audit, Checked, Machine, Report, Sample, Sampler};
+use aqueduct_raft::internal::{Audit, Checked, Checksums, Machine, Sample, Sampler, Split};
 
 use super::{Rejection, Replica};
 use crate::machine::{State, StateMachine};
@@ -60,8 +60,8 @@ impl Auditor {
     pub(super) fn on_installed<S: StateMachine>(&mut self, state: &State<S>) {
         if let Some((audit, sampler)) = &mut self.active {
             sampler.on_replaced(state.index());
+            audit.forget_own();
             if state.index() > 0 {
-                audit.on_copied(state.index());
                 sampler.keep(state.index(), state.machine());
             }
         }
@@ -78,11 +78,6 @@ impl<S: StateMachine> Replica<S> {
         self.auditor.active.as_mut().map(|it| &mut it.0)
     }
 
-    /// Returns the write after which the state differed, while the replica must serve no request.
-    pub(crate) fn doubt(&self) -> Option<u64> {
-        self.audit()?.doubt()
-    }
-
     pub(crate) fn wrong_replay(&self) -> Option<u64> {
         self.auditor.wrong_replay
     }
@@ -92,9 +87,8 @@ impl<S: StateMachine> Replica<S> {
         &mut self,
         take: fn(&mut Sampler, u64, &dyn Machine) -> Option<Sample>,
     ) -> Option<Sample> {
-        let (audit, sampler) = self.auditor.active.as_mut()?;
-        let is_trusted = audit.doubt().is_none();
-        is_trusted.then(|| take(sampler, self.state.index(), self.state.machine()))?
+        let (_, sampler) = self.auditor.active.as_mut()?;
+        take(sampler, self.state.index(), self.state.machine())
     }
 
     pub(crate) fn on_checked(&mut self, checked: Checked) {
@@ -105,20 +99,25 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Returns the checksums, for a replica of this epoch. Only those share its writes for certain.
-    pub(crate) fn report(&self, epoch: u64) -> Result<Option<Report>, Rejection> {
-        self.check_epoch(epoch)?;
-        Ok(self.audit().map(|it| it.report(self.role.is_head())))
+    /// Notes that the state's checksum [varies](Audit::varies).
+    pub(crate) fn on_varied(&mut self) {
+        if let Some((audit, sampler)) = &mut self.auditor.active {
+            sampler.on_varied();
+            audit.forget_own();
+        }
     }
 
-    /// Compares the report that the predecessor, whose ID is `peer`, gave in `epoch`.
-    pub(crate) fn compare(&mut self, epoch: u64, peer: u64, report: &Report) {
-        // Until a joiner is synced, its writes may differ from the tail's.
-        if epoch == self.epoch
-            && self.has_predecessor()
-            && let Some(audit) = self.audit_mut()
-        {
-            audit.compare(peer, report);
-        }
+    /// On the head, takes the checksums of a member, and returns the result of the last comparison. Only
+    /// the members of one epoch share their writes for certain.
+    pub(crate) fn on_checksums(
+        &mut self,
+        epoch: u64,
+        id: u64,
+        theirs: Checksums,
+    ) -> Result<Split, Rejection> {
+        self.check_epoch(epoch)?;
+        let role = self.role;
+        let audit = self.audit_mut().filter(|_| role.is_head());
+        Ok(audit.ok_or(Rejection::Role(role))?.on_received(id, theirs))
     }
 }

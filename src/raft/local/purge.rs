@@ -91,8 +91,7 @@ impl<C: BasicTypes> LocalNode<C> {
             };
             let followers = data.replication.unwrap_or_default().into_iter();
             let followers = followers.filter(|(id, _)| *id != self.id && self.is_reachable(*id));
-            let behind = followers.map(|(_, matched)| index(matched));
-            let behind = behind.chain(store.needs_log_after()).min();
+            let behind = followers.map(|(_, matched)| index(matched)).min();
             let by_bytes = [newer + KEPT_BYTES, FOLLOWER_BYTES.max(4 * state)];
             let by_bytes = by_bytes.map(|bytes| log.first_within(bytes).saturating_sub(1));
             let upto = upto(snapshot.index, interval.usual_entries(), behind, by_bytes);

@@ -58,11 +58,6 @@ pub trait Replicated: Clone + Send + Sync + 'static {
     /// Returns the size of the state in bytes, or an estimate.
     fn state_bytes(&self) -> u64;
 
-    /// Returns an entry after which the state may need the log again.
-    fn needs_log_after(&self) -> Option<u64> {
-        None
-    }
-
     /// Returns the handle through which its files report that they have failed.
     fn disk_failure(&self) -> DiskFailure;
 }

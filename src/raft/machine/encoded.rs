@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::StateMachine;
 use crate::machine::digest::Digest;
+use crate::machine::query::Queries;
 use crate::machine::schema::Schema;
 
 /// An encoded response, or the reason why it has no readable encoding.
@@ -68,6 +69,7 @@ pub(crate) struct Version {
     pub(crate) decode: Decode,
     /// Fails unless the bytes are a new command of this version.
     pub(crate) check_command: fn(&[u8]) -> Result<(), CodecError>,
+    pub(crate) queries: Arc<Queries>,
     schema: fn() -> Schema,
 }
 
@@ -92,6 +94,7 @@ impl Versions {
             default: || Box::new(S::default()),
             decode: |bytes| Ok(Box::new(decode_accepted::<S>(bytes)?)),
             check_command: |bytes| Postcard.decode::<S::Command>(bytes).map(drop),
+            queries: Arc::new(Queries::of::<S>()),
             schema: Schema::of::<S, S::Command, S::Response>,
         });
         Versions {

@@ -22,7 +22,7 @@ use self::trace::trace;
 /// The format version that precedes an encoded schema.
 const FORMAT: u8 = 1;
 /// The size limit of an encoded schema.
-const SCHEMA_BYTES_MAX: usize = 1 << 20;
+pub(crate) const SCHEMA_BYTES_MAX: usize = 1 << 20;
 
 /// The types of each version of a state machine, oldest first.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -58,12 +58,6 @@ impl Schema {
     /// Returns the number of the newest version.
     pub fn newest(&self) -> usize {
         self.0.len().saturating_sub(1)
-    }
-
-    /// Returns a hash of the structure of each version's state. If it has changed, as with a new
-    /// variant, a program may write the same values differently.
-    pub fn layouts(&self) -> Vec<u64> {
-        self.0.iter().map(|it| it.state.layout()).collect()
     }
 
     /// Returns whether another program's commands have exactly the same shapes, in the versions that

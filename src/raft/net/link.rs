@@ -20,9 +20,6 @@ const SILENCE_MIN: Duration = Duration::from_millis(500);
 /// The longest call, which is that of a large write on a slow path.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The flow-control window of a download, which fills a long path. It is read as it arrives.
-const DOWNLOAD_WINDOW: u64 = 16 << 20;
-
 /// What a link is for. Each has its own connection, so that large writes do not delay reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Errand {
@@ -30,8 +27,6 @@ pub enum Errand {
     Read,
     /// Requests that wait for a commit.
     Write,
-    /// A request for the whole state.
-    Copy,
 }
 
 /// Room for one call on an open connection to a member, whose key and data have been checked.
@@ -50,7 +45,6 @@ impl Errand {
         match self {
             Errand::Read => Class::Reads,
             Errand::Write => Class::Writes,
-            Errand::Copy => Class::Snapshot,
         }
     }
 }
@@ -108,26 +102,8 @@ impl Link {
             timeout: Some(CALL_TIMEOUT),
             ..CallOptions::default()
         };
-        self.while_alive(self.client.call_with(method, body, &options))
-            .await
-    }
-
-    /// Makes a call without a body, and reads a response of up to `bytes_max`, however long that takes.
-    pub(crate) async fn download(self, method: u16, bytes_max: u64) -> Result<Bytes, RpcError> {
-        let (writer, reader) = self
-            .client
-            .call_streaming(method, &CallOptions::default())?;
-        writer.finish();
-        reader.widen(DOWNLOAD_WINDOW);
-        let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        self.while_alive(reader.read_whole(bytes_max)).await
-    }
-
-    async fn while_alive(
-        &self,
-        call: impl Future<Output = Result<Bytes, RpcError>>,
-    ) -> Result<Bytes, RpcError> {
         let (peer, class, client) = (&self.peer, self.class, &self.client);
+        let call = client.call_with(method, body, &options);
         let Some(result) = peer.while_alive(class, client, self.silence, call).await else {
             let silent = Failure::TimedOut { heard: false };
             peer.connection(class)

@@ -53,8 +53,8 @@ pub struct NodeConfig {
     pub snapshot_after_bytes: u64,
     /// The largest snapshot that this node loads from another. The default is 2 GiB.
     pub snapshot_bytes_max: u64,
-    /// Starts although the replay gives another state than the last run had. The node then takes the
-    /// leader's state, and keeps its own only if no other voter can lead. The default is `None`.
+    /// Starts although the replay gives another state than the last run had, and keeps the replayed
+    /// state. The default is `None`.
     ///
     /// Take the value from the `index` of [`NodeError::OtherState`]. It applies only to that entry.
     pub accept_other_state: Option<u64>,

@@ -5,7 +5,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use aqueduct_net::system_clock;
 use bytes::Bytes;
 use openraft::storage::RaftLogStorage;
 use openraft::{LogIdOptionExt, RaftLogReader};
@@ -107,12 +106,7 @@ fn load(
     let newest = logged.max(state.unwrap_or(0));
     format.versions.get(newest)?;
     let commands = Some(newest);
-    let audit = Audit::open(
-        config.id,
-        schema.layouts(),
-        log.checksum().as_deref(),
-        system_clock::boot,
-    )?;
+    let audit = Audit::open(config.id, log.checksum().as_deref())?;
     let schema = schema.adopt(log.schema().as_deref(), InUse { state, commands })?;
     let state = head.map_or_else(|| Ok(State::new(&format.versions)), |it| format.decode(it));
     let state = state.map_err(in_snapshot)?;
@@ -142,15 +136,7 @@ pub(super) async fn check_replay(
         Some(index) if config.accept_other_state != Some(index) => {
             Err(NodeError::OtherState { index })
         }
-        _ => {
-            if let Some(index) = store.doubt() {
-                tracing::warn!(
-                    index,
-                    "the replay gave another state, so this node takes the leader's"
-                );
-            }
-            store.save_audit(true).await.map_err(NodeError::failed)
-        }
+        _ => store.save_audit(true).await.map_err(NodeError::failed),
     }
 }
 

@@ -49,6 +49,13 @@ impl RequestError {
         Self::Invalid(why.to_string())
     }
 
+    /// Describes why a read cannot get its answer from the leader.
+    pub(super) fn not_passed(why: impl std::fmt::Display) -> Self {
+        Self::Invalid(format!(
+            "this node's state differs from the leader's, and only the leader can serve this call: {why}"
+        ))
+    }
+
     pub(super) fn of(unserved: Unserved) -> Self {
         match unserved {
             Unserved::NotLeader(Some(leader)) => Self::NotLeader(leader),
@@ -98,9 +105,8 @@ pub enum NodeError {
     #[error(
         "the state after entry {index} differs from that of this node's last run. If `apply` has \
          changed, run the old program, and make the change with an `Upgrade`. If the program only \
-         writes the same values differently, or `apply` is not deterministic, set \
-         `NodeConfig::accept_other_state` to {index}. The node then takes the leader's state, or keeps \
-         the new one if no other voter can lead"
+         writes the same values differently, or the last run's state was wrong, set \
+         `NodeConfig::accept_other_state` to {index}. The node then keeps the new state"
     )]
     #[non_exhaustive]
     OtherState {

@@ -2,18 +2,21 @@
 
 mod upgrades;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::entry::{Outcome, Payload, Stage};
 use super::error::{NodeError, RequestError};
 use super::program::{Application, check_known};
+use super::protocol::answer_query;
 use super::store::{Store, Types};
 use super::window::{AttemptError, Window};
-use crate::local::{Leadership, LocalNode, Proposal, Term, Unserved};
+use crate::local::{LocalNode, Proposal, Term, Unserved};
+use crate::machine::audit::{Checksums, Split};
+use crate::machine::query::PassedQuery;
 
 /// The most uncommitted commands. Further writes wait.
 const UNCOMMITTED_MAX: usize = 1_024;
@@ -27,8 +30,6 @@ pub(super) struct Leading {
     window: Window,
     /// The last stage that all members are known to read, and what keeps the cluster from a later one.
     obstacle: watch::Sender<Option<(Stage, String)>>,
-    /// The entry after which a member's state has differed, as that member has last reported it.
-    differences: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Leading {
@@ -45,7 +46,6 @@ impl Leading {
             program,
             window: Window::new(UNCOMMITTED_MAX, timeout),
             obstacle: watch::Sender::new(None),
-            differences: Mutex::default(),
         }
     }
 
@@ -61,37 +61,13 @@ impl Leading {
         self.local.failure().map(NodeError::of)
     }
 
-    /// Notes what a member reports when it compares its state with this node's.
-    pub(super) fn on_compared(&self, id: u64, difference: Option<u64>) {
-        let members = self.local.members();
-        let mut differences = self
-            .differences
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        differences.retain(|it, _| *it != id);
-        differences.extend(difference.map(|index| (id, index)));
-        differences.retain(|it, _| members.get_node(it).is_some());
-    }
-
-    /// Returns the members whose states have lately differed, and after which entry. Only the leader
-    /// knows that of others.
-    pub(super) fn differences(&self) -> BTreeMap<u64, u64> {
-        let (members, leads) = (
-            self.local.members(),
-            self.local.leader() == Leadership::Here,
-        );
-        let mut all = self
-            .differences
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
-        all.retain(|id, _| leads && members.get_node(id).is_some());
-        all.extend(
-            self.store
-                .audit(|it| it.problem())
-                .map(|index| (self.local.id, index)),
-        );
-        all
+    /// Keeps the checksums of a member for the next comparison, and returns the result of the last.
+    pub(super) fn on_checksums(&self, id: u64, theirs: Checksums) -> Result<Split, RequestError> {
+        self.check_leading()?;
+        Ok(match self.local.members().get_node(&id) {
+            Some(_) => self.store.audit().on_received(id, theirs),
+            None => Split::default(),
+        })
     }
 
     pub(super) fn why_stopped(&self) -> RequestError {
@@ -116,10 +92,6 @@ impl Leading {
         payload: &Payload,
     ) -> Result<OwnedSemaphorePermit, AttemptError> {
         self.check_leading()?;
-        if self.store.doubt().is_some() {
-            let why = "the leader's state is in doubt, so it hands over";
-            return Err(RequestError::Unavailable(why.into()).into());
-        }
         let permit = self
             .window
             .enter(payload, self.reach(payload.needs()))
@@ -153,6 +125,21 @@ impl Leading {
         self.check_leading()?;
         self.reach(needs).await?;
         self.local.read_index().await.map_err(RequestError::of)
+    }
+
+    /// Answers the linearizable read of a member whose state differs.
+    pub(super) async fn answer(
+        &self,
+        needs: Stage,
+        query: PassedQuery,
+    ) -> Result<Option<Bytes>, RequestError> {
+        self.local.wait_applied(self.read_index(needs).await?).await;
+        self.check_running()?;
+        let state = self.store.state().await.map_err(RequestError::stopped)?;
+        let store = self.store.clone();
+        let answering = move || answer_query(&store.format.versions, &state, &query);
+        let answered = tokio::task::spawn_blocking(answering).await;
+        answered.map_err(|_| RequestError::Invalid("the query panicked at the leader".into()))?
     }
 
     /// Waits until the cluster has reached a stage. Fails once a member is known to prevent that.

@@ -1,12 +1,15 @@
 //! The calls with which a member hands a request to its leader (`docs/spec/WIRE.md`, section 17).
 
 use aqueduct_rpc::msg::{Codec, Postcard, code};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::entry::{Entry, Operation, Outcome, Payload, Stage};
 use super::error::RequestError;
 use super::program::check_known;
 use super::state::State;
+use crate::machine::query::PassedQuery;
+use crate::machine::schema::SCHEMA_BYTES_MAX;
 use crate::machine::{COMMAND_BYTES_MAX, StateMachine, Versions};
 
 /// Takes an [`Operation`], and returns a [`Reply`] of its [`Outcome`].
@@ -15,17 +18,18 @@ pub(super) const PROPOSE: u16 = 0x0300;
 pub(super) const READ_INDEX: u16 = 0x0301;
 /// Takes nothing, and returns a [`Survivor`](crate::directory::restore::Survivor). Any node serves it.
 pub(super) const STATUS: u16 = 0x0302;
-/// Takes the entry of the caller's [problem](crate::machine::audit::Audit::problem), if it has one, and
-/// returns the node's [`Report`](crate::machine::audit::Report). Any node serves it.
-pub(super) const CHECKSUMS: u16 = 0x0304;
-/// Takes nothing, and returns the digest of the node's state as 8 bytes, and then its snapshot.
-pub(super) const COPY: u16 = 0x0305;
+/// Takes the caller's [`Checksums`](crate::machine::audit::Checksums), and returns the leader's
+/// [`Split`](crate::machine::audit::Split).
+pub(super) const COMPARE: u16 = 0x0306;
+/// Takes the [`Stage`] that a read needs and a [`PassedQuery`], and returns a [`Reply`] of the encoded
+/// answer. That is `None` if the state's version cannot answer.
+pub(super) const QUERY: u16 = 0x0307;
 
 /// The status code with which a leader refuses [`PROPOSE`] after it has waited for room in vain.
 pub(super) const WINDOW_FULL: u16 = code::APPLICATION;
 
-/// The size limit of a request, which fits the largest command.
-pub(super) const REQUEST_BYTES_MAX: usize = COMMAND_BYTES_MAX + 128;
+/// The size limit of a request, which fits the largest query with its types.
+pub(super) const REQUEST_BYTES_MAX: usize = COMMAND_BYTES_MAX + SCHEMA_BYTES_MAX + 128;
 
 pub(super) type Reply<T> = Result<T, Rejection>;
 
@@ -73,6 +77,9 @@ pub(super) fn parse_proposal(versions: &Versions, body: &[u8]) -> Result<Payload
     match &operation {
         Operation::Open(_) => {}
         Operation::Command(command) => {
+            if command.encoded.len() > COMMAND_BYTES_MAX {
+                return Err(RequestError::Invalid("the command exceeds 4 MiB".into()));
+            }
             check_known(versions, Stage::Version(command.version))?;
             let version = versions
                 .get(command.version)
@@ -86,7 +93,20 @@ pub(super) fn parse_proposal(versions: &Versions, body: &[u8]) -> Result<Payload
     Ok(Payload::V1(operation))
 }
 
-/// Applies each proposal that a leader would accept, for the fuzzer.
+/// Answers a request of [`QUERY`]. This runs the application's code.
+pub(super) fn answer_query(
+    versions: &Versions,
+    state: &State,
+    query: &PassedQuery,
+) -> Result<Option<Bytes>, RequestError> {
+    let other_program = |why| RequestError::NotUpgraded(format!("the leader cannot answer: {why}"));
+    let queries = &versions.get(query.version).map_err(other_program)?.queries;
+    queries.check_types(query).map_err(other_program)?;
+    let answer = queries.answer(&*state.machine, state.stage.version(), query);
+    answer.map_err(RequestError::not_passed)
+}
+
+/// Applies each proposal that a leader would accept, and answers each query, for the fuzzer.
 ///
 /// # Panics
 /// If such a proposal cannot be applied.
@@ -101,6 +121,9 @@ pub fn apply_proposals<'a, S: StateMachine>(proposals: impl Iterator<Item = &'a 
             Postcard.decode::<Reply<Outcome>>(body),
             Postcard.decode::<Stage>(body),
         );
+        if let Ok((_, query)) = Postcard.decode::<(Stage, PassedQuery)>(body) {
+            let _ = answer_query(&versions, &state, &query);
+        }
         if let Ok(payload) = parse_proposal(&versions, body) {
             log_id.index += 1;
             let applied = state.apply(&versions, Entry { log_id, payload });

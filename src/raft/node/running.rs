@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub use self::requests::NodeStatus;
-pub(super) use self::requests::{Forms, Written};
+pub(super) use self::requests::{Forms, Source, Written};
 use super::config::NodeConfig;
 use super::directory::{self, Opened};
 use super::error::NodeError;

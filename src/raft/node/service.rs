@@ -1,13 +1,11 @@
 //! [`NodeService`], which serves Raft's calls and the requests that other members forward.
 
-use std::io;
 use std::sync::Arc;
 
 use aqueduct_rpc::msg::tokio::{BodyReader, CallCx, Reply, Service};
 use aqueduct_rpc::msg::{Codec, CodecError, Postcard, Status, code};
 use bytes::Bytes;
 use serde::Serialize;
-use tokio::io::AsyncReadExt;
 use tokio::sync::Semaphore;
 
 use super::checker::Checker;
@@ -15,12 +13,11 @@ use super::entry::Outcome;
 use super::error::RequestError;
 use super::leading::Leading;
 use super::protocol::{
-    CHECKSUMS, COPY, PROPOSE, READ_INDEX, REQUEST_BYTES_MAX, Rejection, STATUS, WINDOW_FULL,
+    COMPARE, PROPOSE, QUERY, READ_INDEX, REQUEST_BYTES_MAX, Rejection, STATUS, WINDOW_FULL,
 };
 use super::store::Types;
 use super::window::AttemptError;
 use crate::directory::restore::Survivor;
-use crate::local::replicated::run_blocking;
 use crate::net::large_requests::LargeRequests;
 use crate::net::server::RaftService;
 
@@ -37,8 +34,6 @@ pub(super) struct NodeService {
     checker: Checker,
     forwarded: Semaphore,
     large_requests: LargeRequests,
-    /// One permit, because a copy takes as much memory as the state.
-    copying: Arc<Semaphore>,
 }
 
 impl Service for NodeService {
@@ -49,12 +44,10 @@ impl Service for NodeService {
         self.raft.check_key(&cx)?;
         let full = |_| Status::refused(code::OVERLOADED, "too many forwarded requests");
         let _permit = self.forwarded.try_acquire().map_err(full)?;
-        let is_copy = cx.method == COPY;
         tokio::select! {
-            response = self.dispatch(&cx, body), if !is_copy => response.map(Reply::Whole),
-            copy = self.copy(), if is_copy => copy.map_err(|it| Status::refused(code::APPLICATION, it.to_string())),
+            response = self.dispatch(&cx, body) => response.map(Reply::Whole),
             () = cx.cancelled() => Err(Status::new(code::DEADLINE, "the call was cancelled")),
-            () = tokio::time::sleep(self.leading.timeout), if !is_copy => Err(Status::new(code::DEADLINE, "it timed out")),
+            () = tokio::time::sleep(self.leading.timeout) => Err(Status::new(code::DEADLINE, "it timed out")),
         }
     }
 }
@@ -67,7 +60,6 @@ impl NodeService {
             leading,
             forwarded: Semaphore::new(FORWARDED_MAX),
             large_requests: LargeRequests::new(LARGE_REQUESTS_MAX),
-            copying: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -84,12 +76,17 @@ impl NodeService {
                     "too many writes are uncommitted",
                 )),
             },
-            CHECKSUMS => {
-                let problem = Postcard.decode(&body).map_err(CodecError::refuse)?;
+            COMPARE => {
+                let theirs = Postcard.decode(&body).map_err(CodecError::refuse)?;
                 let caller = Postcard.decode(&cx.peer.node).map_err(CodecError::refuse)?;
-                self.leading.on_compared(caller, problem);
-                let report = self.leading.store.audit(|it| it.report(true));
-                Ok(Postcard.encode_unchecked(&report)?)
+                let split = self.leading.on_checksums(caller, theirs);
+                let split =
+                    split.map_err(|it| Status::refused(code::APPLICATION, it.to_string()))?;
+                Ok(Postcard.encode_unchecked(&split)?)
+            }
+            QUERY => {
+                let (needs, query) = Postcard.decode(&body).map_err(CodecError::refuse)?;
+                reply(self.leading.answer(needs, query).await)
             }
             READ_INDEX => {
                 let needs = Postcard.decode(&body).map_err(CodecError::refuse)?;
@@ -98,23 +95,6 @@ impl NodeService {
             STATUS => Ok(Postcard.encode_unchecked(&self.status())?),
             _ => Err(Status::refused(code::UNKNOWN_METHOD, "no such method")),
         }
-    }
-
-    async fn copy(&self) -> io::Result<Reply> {
-        let (store, permit) = (
-            self.leading.store.clone(),
-            self.copying.clone().acquire_owned().await,
-        );
-        if store.doubt().is_some() {
-            return Err(io::Error::other("its own state is in doubt"));
-        }
-        let giving = run_blocking(move || {
-            let _permit = permit;
-            store.give_copy()
-        });
-        let (digest, file) = giving.await?;
-        let head = io::Cursor::new(digest.0.to_be_bytes());
-        Ok(Reply::stream(head.chain(tokio::fs::File::from_std(file))))
     }
 
     fn status(&self) -> Survivor {

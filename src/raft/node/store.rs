@@ -175,11 +175,6 @@ impl Replicated for Arc<Store> {
         self.files.current_bytes()
     }
 
-    /// A copy of the leader's state must apply the entries that arrive while it is sent.
-    fn needs_log_after(&self) -> Option<u64> {
-        self.doubt()
-    }
-
     fn disk_failure(&self) -> DiskFailure {
         self.log.disk_failure()
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use aqueduct::tokio::Endpoint;
 use aqueduct_chain::{
-    ChainClient, ChainError, ChainNode, ClientConfig, NodeConfig, NodeError, ReadFrom,
-    StateMachine, Store,
+    ChainClient, ChainError, ChainNode, ClientConfig, NodeConfig, NodeError, ReadFrom, Role,
+    StateMachine,
 };
 use aqueduct_kv::{KvClient, KvNode};
 use aqueduct_testkit::random::Random;
@@ -16,18 +16,20 @@ use tokio::time::{Instant, sleep};
 use super::clients::{CALL_TIMEOUT, Client, Clients, Failed, MARK};
 use super::driver::Operator;
 use super::machine::Machine;
+use super::map::{Map, NOISE, Query};
 use super::process::{Advice, Exit, Node, POLL, Process, Published, Settings, Status};
 use super::quorum::Quorum;
 use super::site::Site;
 use super::steps::{Founding, Original};
 use super::store;
-use crate::kv::cluster::{CLUSTER, number};
+use crate::kv::cluster::CLUSTER;
+use crate::raft::audit::groups;
 
 const CHAIN: &str = "test";
 /// `aqueduct chain node` prints its advice once a problem has lasted this long.
 const WARNING_DELAY: Duration = Duration::from_millis(1_500);
 
-type Replica = ChainNode<Store>;
+type Replica = ChainNode<Map>;
 
 /// Returns what `aqueduct chain node` advises when it exits.
 fn exit(error: NodeError, node: Option<&Replica>) -> Exit {
@@ -52,32 +54,42 @@ fn recovery(node: &Replica) -> Option<Advice> {
 
 impl Node for Replica {
     type Handle = ();
+    const COMPARES_STATES: bool = true;
 
     async fn start(settings: &Settings) -> Result<Self, Exit> {
         let (id, control) = (settings.id, vec![settings.control.to_string()]);
         let mut config = NodeConfig::new(CLUSTER, control, CHAIN, id, &settings.directory);
         config.advertise = Some(settings.members[&id].clone());
+        config.lease = settings.lease;
         config.snapshot_after_bytes = settings.snapshot_after * 40;
         (config.recover, config.accept_loss) = (settings.recover, settings.accept_loss);
-        let starting =
-            async { Replica::start(Endpoint::bind(settings.listen).await?, config).await };
-        starting.await.map_err(|error| exit(error, None))
+        let endpoint = Endpoint::bind(settings.listen).await;
+        let endpoint = endpoint.map_err(|error| exit(error.into(), None))?;
+        match Replica::start(endpoint.clone(), config.clone()).await {
+            Err(NodeError::OtherState { loss, .. }) => config.accept_loss = Some(loss),
+            started => return started.map_err(|error| exit(error, None)),
+        }
+        let started = Replica::start(endpoint, config).await;
+        started.map_err(|error| exit(error, None))
     }
 
     fn handle(&self) {}
 
     async fn status(&self, _: u64) -> Status {
         let status = self.status();
-        let mark = self.inspect(|it| it.query(&MARK.into()));
+        let get = |key| self.inspect(|it| it.query(&Query::get(key)));
         Status {
-            mark: mark
-                .filter(|_| status.is_serving)
-                .map_or(0, |it| number(&it.value)),
+            mark: get(MARK).filter(|_| status.is_serving).unwrap_or(0),
             is_member: status.is_serving,
-            leads: None,
+            leads: (status.role == Role::Head).then(Vec::new),
             advice: recovery(self),
-            noise: None,
+            noise: get(NOISE),
+            reports_difference: status.problem.is_some_and(|it| groups(&it).is_some()),
         }
+    }
+
+    async fn set_noise(&self, noise: u64) {
+        self.inspect(|it| it.query(&Query::SetNoise(noise)));
     }
 
     async fn stopped(&self) -> Exit {
@@ -100,9 +112,10 @@ pub(super) struct ChainOperator {
 
 impl Operator for ChainOperator {
     type Node = Replica;
-    type Client = ChainClient<Store>;
+    type Client = ChainClient<Map>;
     /// The control plane notices any number of old copies.
     const UNNOTICED_COPIES: usize = usize::MAX;
+    const HANDS_OVER: bool = false;
 
     fn new(site: &mut Site<Replica>, clients: Clients, random: Random) -> Self {
         let settings = control_settings(site);
@@ -282,7 +295,7 @@ async fn delete_record(site: &Site<Replica>) -> bool {
     }
 }
 
-impl Client for ChainClient<Store> {
+impl Client for ChainClient<Map> {
     type Target = Vec<String>;
 
     async fn connect(control: &Vec<String>) -> Option<Self> {
@@ -292,13 +305,12 @@ impl Client for ChainClient<Store> {
     }
 
     async fn put(&self, key: &str, value: u64) -> Result<(), Failed> {
-        let written = self.put(key.to_owned(), value.to_string()).await;
-        written.map(drop).map_err(failed)
+        self.execute(&(key.to_owned(), value)).await.map_err(failed)
     }
 
     async fn get(&self, key: &str) -> Result<Option<u64>, Failed> {
-        let found = self.get(key.to_owned(), ReadFrom::Any).await;
-        Ok(found.map_err(failed)?.map(|it| number(&it.value)))
+        let found = self.query(&Query::get(key), ReadFrom::Any).await;
+        found.map_err(failed)
     }
 }
 

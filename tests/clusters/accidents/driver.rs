@@ -4,10 +4,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use aqueduct_testkit::random::Random;
+use aqueduct_testkit::tier;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 
 use super::clients::{Client, Clients};
+use super::divergence::{self, Diverging};
 use super::process::{Journal, Node, POLL, Status};
 use super::site::{Origin, Site};
 use super::steps::{self, Founding, IDS, Layout, Step};
@@ -24,6 +26,8 @@ pub(super) trait Operator: Sized {
     type Client: Client;
     /// How many nodes must return to the same moment so that no other can notice.
     const UNNOTICED_COPIES: usize;
+    /// Whether a leader hands over to a majority that has another state.
+    const HANDS_OVER: bool;
 
     fn new(site: &mut Site<Self::Node>, clients: Clients, random: Random) -> Self;
     /// Returns what a client needs that is given these nodes.
@@ -60,18 +64,23 @@ pub(super) enum Round {
     /// Nodes stop, and their directories have accidents.
     Outage(Vec<Step>),
     Trouble(Trouble),
+    Divergence(Diverging),
 }
 
 impl Plan {
-    /// Outages take every second round on three hosts.
-    pub(super) fn draw(seed: u64, rounds: usize) -> Self {
+    /// Outages take every second round on three hosts. In the full tier, most seeds begin with a
+    /// divergence.
+    pub(super) fn draw<O: Operator>(seed: u64, rounds: usize) -> Self {
         let mut random = Random::stream(seed, 0);
         let layout = Layout::draw(&mut random);
         let round = |number| match number % 2 == 1 && layout.hosts == IDS.len() as u64 {
             true => Round::Outage(steps::draw(&mut random)),
             false => Round::Trouble(trouble::draw(&mut random)),
         };
-        let rounds = (0..rounds).map(round).collect();
+        let mut rounds = Vec::from_iter((0..rounds).map(round));
+        if O::Node::COMPARES_STATES && random.happens(tier(0.0, 0.75)) {
+            rounds.insert(0, Round::Divergence(divergence::draw(&mut random)));
+        }
         Plan { layout, rounds }
     }
 }
@@ -112,6 +121,10 @@ async fn run<O: Operator>(seed: u64, plan: &Plan, journal: &Journal) -> Result<(
             Round::Outage(steps) => {
                 run.suffer(steps, outages).await?;
                 outages += 1;
+            }
+            Round::Divergence(diverging) => {
+                let played = run.within_timeout(async |it| it.diverge(*diverging).await);
+                played.await?.map_err(|why| run.describe(&why))?;
             }
             Round::Trouble(trouble) => {
                 let tried = run.within_timeout(async |it| it.interrupt(trouble).await);
@@ -178,15 +191,14 @@ impl<O: Operator> Run<O> {
         self.clients.read_all::<O::Client>(&target).await;
     }
 
-    /// Follows the advice until all nodes are members, have a new write, and agree.
+    /// Follows the advice until all nodes are members, and have a new write.
     async fn until_healthy(&mut self) {
         let mark = self.clients.mark();
         loop {
             self.site.ids().for_each(|id| self.site.start(id));
             sleep(POLL).await;
             let nodes = Vec::from_iter(self.site.ids().map(|id| self.site.status(id)));
-            let is_healthy =
-                |it: &Status| it.is_member && it.mark > mark && it.noise == nodes[0].noise;
+            let is_healthy = |it: &Status| it.is_member && it.mark > mark;
             if self.operator.is_done() && nodes.iter().all(is_healthy) {
                 return;
             }

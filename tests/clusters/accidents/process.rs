@@ -24,10 +24,13 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) trait Node: Sized + 'static {
     /// What the application in the node's process calls.
     type Handle: Clone + Send + Sync;
+    /// Whether its state is a [`Map`](super::map::Map), of which it takes checksums.
+    const COMPARES_STATES: bool;
 
     async fn start(settings: &Settings) -> Result<Self, Exit>;
     fn handle(&self) -> Self::Handle;
     async fn status(&self, id: u64) -> Status;
+    async fn set_noise(&self, noise: u64);
     async fn stopped(&self) -> Exit;
     async fn shut_down(self);
 }
@@ -41,6 +44,7 @@ pub(super) struct Settings {
     /// The addresses at which the nodes reach each other.
     pub(super) members: BTreeMap<u64, String>,
     pub(super) snapshot_after: u64,
+    pub(super) lease: Duration,
     /// The address of a chain's control plane.
     pub(super) control: SocketAddr,
     /// A chain's flags. The operator never removes them.
@@ -54,9 +58,10 @@ pub(super) struct Status {
     pub(super) mark: u64,
     /// The part of its local state in which a faulty `apply` makes the nodes differ.
     pub(super) noise: Option<u64>,
+    pub(super) reports_difference: bool,
     /// Whether it is a voter, or a serving replica.
     pub(super) is_member: bool,
-    /// The voters, if it leads a Raft cluster.
+    /// The voters, if it leads a Raft cluster. A chain's head lists none.
     pub(super) leads: Option<Vec<u64>>,
     /// What it advises while it runs.
     pub(super) advice: Option<Advice>,
@@ -113,6 +118,8 @@ pub(super) struct Process {
     order: watch::Sender<Order>,
     machine: Machine,
     seen: Arc<Mutex<(Status, Option<Exit>)>>,
+    /// The noise that the node has yet to put into its state.
+    noise: Arc<Mutex<Option<u64>>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -133,6 +140,7 @@ impl Process {
         journal: Journal,
     ) -> Self {
         let ((order, orders), seen) = (watch::channel(Order::Run), Arc::default());
+        let noise = Arc::default();
         machine.attach(&settings.directory);
         let supervisor = Supervisor::<N> {
             settings,
@@ -142,18 +150,24 @@ impl Process {
             journal,
             orders,
             seen: Arc::clone(&seen),
+            noise: Arc::clone(&noise),
         };
         let thread = Some(thread::spawn(|| supervisor.run()));
         Process {
             order,
             machine,
             seen,
+            noise,
             thread,
         }
     }
 
     pub(super) fn status(&self) -> Status {
         self.seen.lock().unwrap().0.clone()
+    }
+
+    pub(super) fn set_noise(&self, noise: u64) {
+        *self.noise.lock().unwrap() = Some(noise);
     }
 
     /// Returns the advice of its last exit that had any, or else that of its status.
@@ -199,6 +213,7 @@ struct Supervisor<N: Node> {
     journal: Journal,
     orders: watch::Receiver<Order>,
     seen: Arc<Mutex<(Status, Option<Exit>)>>,
+    noise: Arc<Mutex<Option<u64>>>,
 }
 
 impl<N: Node> Supervisor<N> {
@@ -264,6 +279,10 @@ impl<N: Node> Supervisor<N> {
 
     async fn observe(&self, node: &N) -> std::convert::Infallible {
         loop {
+            let noise = self.noise.lock().unwrap().take();
+            if let Some(noise) = noise {
+                node.set_noise(noise).await;
+            }
             let status = node.status(self.settings.id).await;
             self.mark.fetch_max(status.mark, Ordering::Relaxed);
             self.seen.lock().unwrap().0 = status;

@@ -97,6 +97,7 @@ impl<Q: Quorum> Operator for QuorumOperator<Q> {
     type Node = Q;
     type Client = Q::Client;
     const UNNOTICED_COPIES: usize = 2;
+    const HANDS_OVER: bool = true;
 
     fn new(site: &mut Site<Q>, clients: Clients, random: Random) -> Self {
         QuorumOperator {

@@ -1,46 +1,20 @@
 //! A `RaftNode` that holds a map. A client calls the application of each node in turn.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
 use aqueduct_raft::internal::Members;
-use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError, StateMachine};
-use serde::{Deserialize, Serialize};
+use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError};
 use tokio::time::sleep;
 
 use super::clients::{CALL_TIMEOUT, Client, Failed, MARK};
+use super::map::{Map, NOISE, Query};
 use super::process::{self, Advice, Exit, Published, Settings, Status};
 use super::quorum::{self, NotRecovered, Quorum};
 use super::site::Site;
+use crate::raft::audit::groups;
 
 pub(super) type Node = RaftNode<Map>;
-
-/// Now and then, each node stores another value under this key.
-const NOISE: &str = "noise";
-
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Map(BTreeMap<String, u64>);
-
-impl StateMachine for Map {
-    const NAME: &str = "map";
-    type Command = (String, u64);
-    type Response = ();
-    type Query = String;
-    type Answer = Option<u64>;
-
-    fn apply(&mut self, index: u64, (key, value): (String, u64)) {
-        if index % 1_000 == 20 {
-            self.0.insert(NOISE.into(), RandomState::new().hash_one(0));
-        }
-        self.0.insert(key, value);
-    }
-
-    fn query(&self, key: &String) -> Option<u64> {
-        self.0.get(key).copied()
-    }
-}
 
 /// Returns what the documentation of the error advises.
 fn exit(error: NodeError) -> Exit {
@@ -62,6 +36,7 @@ fn config(settings: &Settings) -> NodeConfig {
 
 impl process::Node for Node {
     type Handle = Node;
+    const COMPARES_STATES: bool = true;
 
     async fn start(settings: &Settings) -> Result<Self, Exit> {
         let mut config = config(settings);
@@ -77,17 +52,22 @@ impl process::Node for Node {
     }
 
     async fn status(&self, id: u64) -> Status {
-        let (mark, Ok(status)) = (self.read_local(&MARK.into()).await, self.status()) else {
+        let (mark, Ok(status)) = (self.read_local(&Query::get(MARK)).await, self.status()) else {
             return Status::default();
         };
         let leads = status.leader.is_some_and(|it| it.id == id);
         Status {
             mark: mark.ok().flatten().unwrap_or(0),
-            noise: self.read_local(&NOISE.into()).await.ok().flatten(),
+            noise: self.read_local(&Query::get(NOISE)).await.ok().flatten(),
+            reports_difference: status.problems.values().any(|it| groups(it).is_some()),
             is_member: status.voters.contains(&id),
             leads: leads.then(|| Vec::from_iter(status.voters)),
             advice: None,
         }
+    }
+
+    async fn set_noise(&self, noise: u64) {
+        self.read_local(&Query::SetNoise(noise)).await.unwrap();
     }
 
     async fn stopped(&self) -> Exit {
@@ -186,6 +166,7 @@ impl Client for Caller {
     }
 
     async fn get(&self, key: &str) -> Result<Option<u64>, Failed> {
-        self.call(async |node| node.read(&key.into()).await).await
+        self.call(async |node| node.read(&Query::get(key)).await)
+            .await
     }
 }

@@ -6,9 +6,12 @@ use aqueduct_kv::KvNode;
 use aqueduct_testkit::random::Random;
 use tokio::time::sleep;
 
+use super::chain::ChainOperator;
 use super::clients::{Clients, MARK};
+use super::divergence::Diverging;
 use super::driver::{self, Operator, Plan, Round};
 use super::faults::Fault;
+use super::map::Query;
 use super::process::{Journal, POLL};
 use super::quorum::{Quorum, QuorumOperator};
 use super::raft_node;
@@ -105,7 +108,7 @@ fn a_half_copied_founder_neither_serves_reads_nor_recovers_without_asking_the_ot
         }
         let node = site.published(1).borrow().clone().unwrap();
         assert_eq!(node.status().unwrap().voters, [1]);
-        node.read_local(&MARK.into()).await.unwrap_err();
+        node.read_local(&Query::get(MARK)).await.unwrap_err();
         drop(node);
         site.isolate(1);
         machine.release_sync();
@@ -134,6 +137,32 @@ fn a_leader_whose_disk_hangs_gives_way_to_a_voter_that_it_cannot_reach() {
     hung_leader::<KvNode>(Some((Role::Leader, Fault::OneLink)));
 }
 
+#[test]
+fn a_wrong_leader_replaces_no_state() {
+    diverge::<QuorumOperator<raft_node::Node>>(Diverging::Leader);
+}
+
+#[test]
+fn a_wrong_head_replaces_no_state_and_removes_no_member() {
+    diverge::<ChainOperator>(Diverging::Leader);
+}
+
+#[test]
+#[ignore = "runs in the full tier"]
+fn a_wrong_majority_replaces_no_state_and_removes_no_member() {
+    diverge::<QuorumOperator<raft_node::Node>>(Diverging::Majority);
+    diverge::<ChainOperator>(Diverging::Majority);
+}
+
+fn diverge<O: Operator>(diverging: Diverging) {
+    let _shared = crate::solo::share_machine();
+    let (layout, rounds) = (
+        layout(3, Founding::Together),
+        vec![Round::Divergence(diverging)],
+    );
+    assert!(driver::passes::<O>(0, &Plan { layout, rounds }));
+}
+
 fn blow(at: Role, fault: Fault, delay_ms: u64, duration_ms: Option<u64>) -> Blow {
     Blow {
         at,
@@ -148,6 +177,8 @@ fn layout(hosts: u64, founding: Founding) -> Layout {
         hosts,
         founding,
         snapshot_after: 5_000,
+        // No replica loses its lease on a busy host.
+        lease: Duration::from_secs(30),
     }
 }
 

@@ -72,6 +72,7 @@ impl<N: Node> Site<N> {
                 members: members.clone(),
                 control: address(99),
                 snapshot_after: layout.snapshot_after,
+                lease: layout.lease,
                 recover: None,
                 accept_loss: None,
             };
@@ -126,6 +127,11 @@ impl<N: Node> Site<N> {
     pub(super) fn status(&self, id: u64) -> Status {
         let process = self.hosts[&id].process.as_ref();
         process.map(Process::status).unwrap_or_default()
+    }
+
+    /// Changes the state of a running node, and of no other.
+    pub(super) fn set_noise(&self, id: u64, noise: u64) {
+        self.hosts[&id].process.as_ref().unwrap().set_noise(noise);
     }
 
     pub(super) fn advice(&self, id: u64) -> Option<Advice> {

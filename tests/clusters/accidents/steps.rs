@@ -16,6 +16,8 @@ pub(super) struct Layout {
     pub(super) founding: Founding,
     /// A new member gets a snapshot if this is small, and otherwise the whole log.
     pub(super) snapshot_after: u64,
+    /// The lease of a chain's replicas.
+    pub(super) lease: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -35,6 +37,7 @@ impl Layout {
             hosts: [3, 3, 3, 4, 4, 5][random.below(6)],
             founding: [Together, Grown, Grown, Recovered][random.below(4)],
             snapshot_after: [10, 10, 100, 5_000, 5_000][random.below(5)],
+            lease: Duration::from_secs(1),
         }
     }
 }

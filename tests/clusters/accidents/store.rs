@@ -44,6 +44,7 @@ pub(super) fn client_config() -> ClientConfig {
 
 impl Node for KvNode {
     type Handle = ();
+    const COMPARES_STATES: bool = false;
 
     async fn start(settings: &Settings) -> Result<Self, Exit> {
         let endpoint = Endpoint::bind(settings.listen).await;
@@ -66,9 +67,12 @@ impl Node for KvNode {
             mark: mark.unwrap_or(0),
             is_member: status.voters.contains(&id),
             leads: (status.state == "Leader" && status.has_quorum).then_some(status.voters),
-            advice: None,
-            noise: None,
+            ..Status::default()
         }
+    }
+
+    async fn set_noise(&self, _: u64) {
+        unreachable!("the store runs no code of an application");
     }
 
     async fn stopped(&self) -> Exit {

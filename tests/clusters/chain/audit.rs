@@ -1,11 +1,11 @@
-//! Replicas whose `apply` has changed, or differs from their predecessor's.
-
-use std::time::Duration;
+//! Replicas whose `apply` has changed, or differs from the head's.
 
 use aqueduct_chain::{ChainClient, ChainNode, Loss, NodeConfig, NodeError, ReadFrom, StateMachine};
 
 use super::cluster::{Cluster, endpoint, run, until};
-use crate::raft::audit::{Account, UNSTEADY};
+use crate::raft::audit::{
+    Account, Charged, FIRST_DIFFERS, OpenOrClosed, OrFrozen, SECOND_DIFFERS, UNSTEADY, groups,
+};
 use crate::raft::spelling::{COMPARED_WITHIN, Refunds, Roots, refund};
 
 async fn start<S: StateMachine>(config: NodeConfig) -> Result<ChainNode<S>, NodeError> {
@@ -26,102 +26,133 @@ fn loss_of(error: NodeError) -> Loss {
     }
 }
 
-/// Starts a cluster whose replicas soon join again after they have left.
+/// Starts a cluster whose head is replica 1.
 async fn cluster<S: StateMachine>() -> Cluster<S> {
     let mut cluster = Cluster::new(1).await;
-    cluster.lease = Duration::from_secs(2);
     cluster.add([1]).await;
     cluster
 }
 
-fn has_differed<S: StateMachine>(node: &ChainNode<S>) -> bool {
-    (node.status().problem).is_some_and(|it| it.starts_with("its state after entry"))
+/// Returns who agrees with whom, as a replica reports it.
+fn difference<S: StateMachine>(node: &ChainNode<S>) -> Option<String> {
+    groups(&node.status().problem?)
+}
+
+/// Waits until a replica reports these groups, and checks that it has served since `epoch`.
+async fn until_reported<S: StateMachine>(node: &ChainNode<S>, groups: &str, epoch: u64) {
+    until(|| difference(node).is_some_and(|it| it == groups)).await;
+    let status = node.status();
+    assert!(status.is_serving && status.epoch == epoch, "{status:?}");
+}
+
+fn balance<S: StateMachine<Query = ()>>(node: &ChainNode<S>) -> S::Answer {
+    node.inspect(|it| it.query(&()))
 }
 
 #[test]
-fn a_changed_apply_does_not_rewrite_a_replicas_writes_and_the_advice_takes_the_chains_state() {
+fn a_changed_apply_does_not_rewrite_a_replicas_writes_even_with_a_new_variant() {
     run(async {
-        let mut cluster = cluster::<Account<0>>().await;
+        let mut cluster = cluster::<Charged<OpenOrClosed, 0>>().await;
         cluster.add([2]).await;
-        refuse_a_withdrawal(&cluster.client().await).await;
+        cluster.client().await.execute(&100).await.unwrap();
         cluster.stop(2).await;
         let mut config = cluster.config(2);
-        let refused = start::<Account<50>>(config.clone()).await.unwrap_err();
-        config.accept_loss = Some(loss_of(refused));
-        let changed = start::<Account<50>>(config).await.unwrap();
-        assert_eq!(changed.inspect(|it| it.query(&())), 100);
+        let refused = start::<Charged<OpenOrClosed, 1>>(config.clone()).await;
+        let loss = loss_of(refused.unwrap_err());
+        let refused = start::<Charged<OrFrozen, 1>>(config.clone()).await;
+        assert_eq!(loss_of(refused.unwrap_err()), loss);
+        let appended = start::<Charged<OrFrozen, 0>>(config.clone()).await.unwrap();
+        assert_eq!(balance(&appended), 100);
+        appended.shutdown().await.unwrap();
+        config.accept_loss = Some(loss);
+        let changed = start::<Charged<OrFrozen, 1>>(config).await.unwrap();
+        assert_eq!(balance(&changed), 99);
     });
 }
 
 #[test]
-fn a_replica_whose_state_differs_joins_again_with_a_copy_and_its_successor_stays() {
+fn a_replica_whose_state_differs_keeps_it_and_sends_its_readers_to_the_head() {
     run(async {
         let mut cluster = cluster::<Account<0>>().await;
         let changed = start::<Account<50>>(cluster.config(2)).await.unwrap();
         cluster.add([3]).await;
-        let client = cluster.client().await;
+        let (client, epoch) = (cluster.client().await, cluster.nodes[&3].status().epoch);
         refuse_a_withdrawal(&client).await;
-        until(|| changed.status().is_serving && changed.inspect(|it| it.query(&())) == 100).await;
-        assert!(has_differed(&changed) && !has_differed(&cluster.nodes[&3]));
-        assert_eq!(changed.last_set_aside(), None);
-
-        cluster.stop(1).await;
+        until_reported(&changed, SECOND_DIFFERS, epoch).await;
+        for node in cluster.nodes.values() {
+            until_reported(node, SECOND_DIFFERS, epoch).await;
+        }
+        // It is the tail from now on.
         cluster.stop(3).await;
-        changed.shutdown().await.unwrap();
-        let _alone = start::<Account<50>>(cluster.config(2)).await.unwrap();
-        assert_eq!(client.query(&(), ReadFrom::Tail).await, Ok(100));
+        for (deposits, from) in (1..).zip([ReadFrom::Tail, ReadFrom::Replica(2), ReadFrom::Any]) {
+            client.execute(&1).await.unwrap().unwrap();
+            for _ in 0..2 {
+                assert_eq!(client.query(&(), from).await, Ok(100 + deposits));
+            }
+        }
+        assert_eq!((balance(&changed), changed.last_set_aside()), (-27, None));
+    });
+}
+
+/// It follows the steps of CHAIN.
+#[test]
+fn a_wrong_head_changes_no_other_state_and_is_replaced() {
+    run(async {
+        let mut cluster = Cluster::<Account<0>>::new(1).await;
+        let canary = start::<Account<50>>(cluster.config(1)).await.unwrap();
+        cluster.add([2, 3]).await;
+        let (client, epoch) = (cluster.client().await, cluster.nodes[&3].status().epoch);
+        for change in [100, -130] {
+            client.execute(&change).await.unwrap().unwrap();
+        }
+        until_reported(&canary, FIRST_DIFFERS, epoch).await;
+        for (id, node) in &cluster.nodes {
+            until_reported(node, FIRST_DIFFERS, epoch).await;
+            assert_eq!(client.query(&(), ReadFrom::Replica(*id)).await, Ok(-30));
+            assert_eq!(balance(node), 100);
+        }
+
+        canary.shutdown().await.unwrap();
+        std::fs::rename(cluster.directory(1), cluster.directory(11)).unwrap();
+        cluster.add([1]).await;
+        for (id, node) in &cluster.nodes {
+            until(|| node.status().problem.is_none()).await;
+            assert_eq!(client.query(&(), ReadFrom::Replica(*id)).await, Ok(100));
+        }
     });
 }
 
 #[test]
-fn replicas_in_two_time_zones_take_one_copy_and_survive_the_loss_of_their_head() {
+fn replicas_in_other_time_zones_stay_members_and_survive_the_loss_of_their_head() {
     run(async {
         let mut cluster = cluster::<Refunds<0>>().await;
-        let abroad = start::<Refunds<9>>(cluster.config(2)).await.unwrap();
-        let client = cluster.client().await;
+        let mut abroad = Vec::new();
+        for id in [2, 3] {
+            abroad.push(start::<Refunds<9>>(cluster.config(id)).await.unwrap());
+        }
+        let (client, epoch) = (cluster.client().await, abroad[1].status().epoch);
         client.execute(&refund(1)).await.unwrap();
-        until(|| has_differed(&abroad)).await;
-        until(|| abroad.status().is_serving && abroad.status().problem.is_none()).await;
+        for node in &abroad {
+            until_reported(node, FIRST_DIFFERS, epoch).await;
+        }
         client.execute(&refund(2)).await.unwrap();
-        tokio::time::sleep(COMPARED_WITHIN).await;
-        assert!(!has_differed(&abroad));
-
         cluster.stop(1).await;
-        assert_eq!(
-            client.query(&(), ReadFrom::Tail).await,
-            Ok(vec![refund(1), refund(2)])
-        );
+        let refunds = client.query(&(), ReadFrom::Tail).await;
+        assert_eq!(refunds, Ok(vec![refund(1), refund(2)]));
+        until(|| abroad.iter().all(|it| it.status().problem.is_none())).await;
     });
 }
 
 #[test]
-fn a_map_that_is_written_as_a_sequence_costs_the_chain_no_member() {
+fn a_map_that_is_written_as_a_sequence_is_no_difference() {
     run(async {
         let mut cluster = cluster::<Roots>().await;
         cluster.add([2]).await;
         cluster.client().await.execute(&100).await.unwrap();
         for _ in 0..20 {
-            tokio::time::sleep(COMPARED_WITHIN / 20).await;
-            assert!(!has_differed(&cluster.nodes[&2]));
+            tokio::time::sleep(COMPARED_WITHIN / 10).await;
+            assert_eq!(difference(&cluster.nodes[&2]), None);
         }
-    });
-}
-
-/// The tail would otherwise give its own state back to the replica that has left.
-#[test]
-fn two_replicas_that_differ_from_their_head_do_not_copy_each_other_for_ever() {
-    run(async {
-        let mut cluster = cluster::<Account<0>>().await;
-        let mut changed = Vec::new();
-        for id in [2, 3] {
-            changed.push(start::<Account<50>>(cluster.config(id)).await.unwrap());
-        }
-        refuse_a_withdrawal(&cluster.client().await).await;
-        let is_right = |it: &ChainNode<_>| {
-            it.status().is_serving && it.inspect(|it| Account::query(it, &())) == 100
-        };
-        until(|| changed.iter().all(is_right)).await;
-        cluster.stop(1).await;
     });
 }
 
@@ -144,11 +175,6 @@ fn a_state_that_no_program_gives_again_can_be_accepted_once() {
             .serving()
             .await
             .unwrap();
-        let balance = client.query(&(), ReadFrom::Tail).await.unwrap();
-        cluster.stop(1).await;
-        cluster.add([1]).await;
-        assert_eq!(client.query(&(), ReadFrom::Tail).await, Ok(balance));
-
         client.execute(&0).await.unwrap().unwrap();
         cluster.stop(1).await;
         loss_of(start::<Unsteady>(config).await.unwrap_err());

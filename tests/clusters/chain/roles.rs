@@ -93,7 +93,7 @@ const REPLICA_METHODS: &[Method] = &[
     (6, "LINK", NamedNode),
     (7, "REACH", OtherNode),
     (8, "INTERFACE", Reader),
-    (10, "CHECKSUMS", OtherNode),
+    (11, "COMPARE", OtherNode),
 ];
 
 const CALLERS: u16 = 64;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
 
-use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RequestError, StateMachine};
+use aqueduct_raft::{NodeConfig, NodeError, RaftNode, RaftProfile, RequestError, StateMachine};
 use serde::{Deserialize, Serialize};
 
 use super::types::addresses;
@@ -80,11 +80,28 @@ async fn accept<S: StateMachine>(mut config: NodeConfig) -> RaftNode<S> {
     RaftNode::start(config).await.unwrap()
 }
 
-/// Returns the entry that a node's status names as the one after which a member's state has differed.
-pub(super) fn difference<S: StateMachine>(at: &RaftNode<S>, member: u64) -> Option<u64> {
-    let problem = at.status().unwrap().problems.remove(&member)?;
-    let rest = problem.strip_prefix("its state after entry ")?;
-    rest.split(' ').next()?.parse().ok()
+/// Returns the part of a report that says who agrees with whom.
+pub(crate) fn groups(report: &str) -> Option<String> {
+    let (_, rest) = report.split_once("the states differ after entry ")?;
+    let (groups, causes) = rest.split_once(": ")?.1.split_once(". ")?;
+    assert!(causes.contains("`apply`") && causes.contains("`DateTime<Local>`"));
+    Some(groups.to_owned())
+}
+
+/// Returns who agrees with whom, as a node reports it under each member.
+pub(super) fn differences<S: StateMachine>(at: &RaftNode<S>) -> Vec<(u64, String)> {
+    let problems = at.status().unwrap().problems.into_iter();
+    Vec::from_iter(problems.filter_map(|(id, it)| Some((id, groups(&it)?))))
+}
+
+/// Waits until a node reports these groups under these members.
+pub(super) async fn until_reported<S: StateMachine>(at: &RaftNode<S>, ids: &[u64], groups: &str) {
+    let expected = Vec::from_iter(ids.iter().map(|id| (*id, groups.to_owned())));
+    until(|| differences(at) == expected).await;
+}
+
+fn leader<S: StateMachine>(at: &RaftNode<S>) -> Option<u64> {
+    at.status().unwrap().leader.map(|it| it.id)
 }
 
 #[test]
@@ -148,7 +165,10 @@ impl Three {
     }
 
     pub(super) fn config(&self, id: u64) -> NodeConfig {
-        config(id, &self.members[..id as usize], self.parent.path())
+        let mut config = config(id, &self.members[..id as usize], self.parent.path());
+        // A busy host must cause no election.
+        config.profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(200));
+        config
     }
 
     pub(super) async fn start<S: StateMachine>(&self, id: u64) -> RaftNode<S> {
@@ -167,157 +187,259 @@ impl Three {
     }
 }
 
+pub(crate) const FIRST_DIFFERS: &str = "member 1 agrees with no other; members 2 and 3 agree";
+pub(crate) const SECOND_DIFFERS: &str = "members 1 and 3 agree; member 2 agrees with no other";
+pub(crate) const ALL_DIFFER: &str =
+    "member 1 agrees with no other; member 2 agrees with no other; member 3 agrees with no other";
+
 #[test]
-fn a_member_whose_state_differs_takes_the_leaders_while_writes_and_snapshots_go_on() {
+fn a_member_whose_state_differs_keeps_it_and_passes_its_reads_to_the_leader() {
     run(async {
         let three = Three::new();
-        let (leader, same) = (three.start(1).await, three.start::<Account<0>>(3).await);
-        let mut config = three.config(2);
-        config.snapshot_after = 5;
-        let changed = RaftNode::<Account<50>>::start(config).await.unwrap();
-        three.join(&leader).await;
-        refuse_a_withdrawal(&leader).await;
-        let mut balance = 100;
-        while changed.read(&()).await.unwrap() != balance {
-            leader.submit(&1).await.unwrap().unwrap();
-            balance += 1;
-        }
-        let index = difference(&changed, 2).unwrap();
-        assert!(
-            (12..=changed.status().unwrap().applied_index).contains(&index),
-            "{index}"
-        );
-        let leads = |it: &&RaftNode<_>| it.status().unwrap().leader.is_some_and(|it| it.id != 2);
-        until(|| {
-            [&leader, &same]
-                .iter()
-                .filter(|it| leads(it))
-                .any(|it| difference(it, 2) == Some(index))
-        })
-        .await;
-        assert_eq!((difference(&same, 3), difference(&leader, 1)), (None, None));
-
-        // The copy is stored, and it stays under the next leader.
-        drop((changed, leader));
+        let (first, same) = (three.start(1).await, three.start::<Account<0>>(3).await);
         let changed = three.start::<Account<50>>(2).await;
-        assert_eq!(changed.read(&()).await, Ok(balance));
-        assert_eq!(same.read(&()).await, Ok(balance));
+        three.join(&first).await;
+        refuse_a_withdrawal(&first).await;
+        let mut deposits = 0;
+        while differences(&changed).is_empty() {
+            changed.submit(&1).await.unwrap().unwrap();
+            deposits += 1;
+        }
+        until_reported(&first, &[2], SECOND_DIFFERS).await;
+        until_reported(&same, &[2], SECOND_DIFFERS).await;
+        until_reported(&changed, &[2], SECOND_DIFFERS).await;
+        let backup = three.parent.path().join("backup");
+        let refused = changed.backup(&backup).await.unwrap_err().to_string();
+        assert!(
+            refused.contains("`backup_local`") && !backup.exists(),
+            "{refused}"
+        );
+
+        // The first read after a restart goes to the leader too.
+        changed.shutdown().await.unwrap();
+        let changed = three.start::<Account<50>>(2).await;
+        assert_eq!(changed.read(&()).await, Ok(100 + deposits));
+        // Its vote and its disk still count.
+        same.shutdown().await.unwrap();
+        for more in 1..=5 {
+            first.submit(&1).await.unwrap().unwrap();
+            assert_eq!(changed.read(&()).await, Ok(100 + deposits + more));
+        }
+        while changed.read_local(&()).await != Ok(-30 + deposits + 5) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        until_reported(&changed, &[2], SECOND_DIFFERS).await;
     });
 }
 
-/// Starts a node that can take no copy, and so stays in doubt.
-pub(super) async fn without_copies<S: StateMachine>(mut config: NodeConfig) -> RaftNode<S> {
-    (config.snapshot_bytes_max, config.timeout) = (1, Duration::from_millis(300));
-    RaftNode::start(config).await.unwrap()
+/// It follows the steps of RAFT for a right majority.
+#[test]
+fn a_wrong_leader_hands_over_and_is_replaced() {
+    run(async {
+        let three = Three::new();
+        let canary = three.start::<Account<50>>(1).await;
+        let right = [three.start::<Account<0>>(2).await, three.start(3).await];
+        three.join(&canary).await;
+        canary.submit(&100).await.unwrap().unwrap();
+        canary.submit(&-130).await.unwrap().unwrap();
+        until(|| leader(&canary).is_some_and(|it| it != 1)).await;
+        until_reported(&canary, &[1], FIRST_DIFFERS).await;
+        assert_eq!(canary.read(&()).await, Ok(100));
+        assert_eq!(canary.read_local(&()).await, Ok(-30));
+        for node in &right {
+            until_reported(node, &[1], FIRST_DIFFERS).await;
+            assert_eq!(node.read_local(&()).await, Ok(100));
+        }
+
+        let leading = &right[leader(&canary).unwrap() as usize - 2];
+        canary.shutdown().await.unwrap();
+        let mut config = config(1, &three.members, three.parent.path());
+        config.directory.set_file_name("empty");
+        leading.change_membership([2, 3]).await.unwrap();
+        leading.add_learner(1, &three.members[0].1).await.unwrap();
+        let replaced = RaftNode::<Account<0>>::start(config).await.unwrap();
+        assert_eq!(replaced.read(&()).await, Ok(100));
+        leading.change_membership([1, 2, 3]).await.unwrap();
+        for node in right.iter().chain([&replaced]) {
+            until(|| differences(node).is_empty()).await;
+            assert_eq!(node.read_local(&()).await, Ok(100));
+        }
+    });
 }
 
-async fn assert_in_doubt(node: &RaftNode<Account<50>>) {
-    let read = node.read_local(&()).await;
-    assert!(
-        matches!(&read, Err(RequestError::Unavailable(why)) if why.contains("in doubt")),
-        "{read:?}"
-    );
-    assert!(node.read(&()).await.is_err());
-    let directory = tempfile::tempdir().unwrap();
-    assert!(
-        node.backup_local(directory.path().join("backup"))
+/// It follows the steps of RAFT for a right minority.
+#[test]
+fn a_right_leader_hands_over_to_a_wrong_majority_and_its_state_is_restored() {
+    run(async {
+        let three = Three::new();
+        let right = three.start::<Account<0>>(1).await;
+        let wrong = [three.start::<Account<50>>(2).await, three.start(3).await];
+        three.join(&right).await;
+        refuse_a_withdrawal(&right).await;
+        until(|| leader(&right).is_some_and(|it| it != 1)).await;
+        right.submit(&7).await.unwrap().unwrap();
+        assert_eq!(right.read(&()).await, Ok(-23));
+
+        let last = wrong.iter().map(|it| it.status().unwrap().applied_index);
+        let last = last.max().unwrap();
+        until(|| right.status().unwrap().applied_index >= last).await;
+        let backup = three.parent.path().join("backup");
+        right.backup_local(&backup).await.unwrap();
+        drop((right, wrong));
+        let mut config = three.config(1);
+        config.directory.set_file_name("restored");
+        RaftNode::<Account<0>>::restore(backup, &config)
             .await
-            .is_err()
-    );
-}
-
-#[test]
-fn a_state_in_doubt_answers_nothing_across_a_restart_and_hands_over_the_leadership() {
-    run(async {
-        let three = Three::new();
-        let (leader, same) = (three.start(1).await, three.start::<Account<0>>(3).await);
-        let changed = without_copies::<Account<50>>(three.config(2)).await;
-        three.join(&leader).await;
-        refuse_a_withdrawal(&leader).await;
-        until(|| difference(&changed, 2).is_some()).await;
-        assert_in_doubt(&changed).await;
-        changed.shutdown().await.unwrap();
-        let changed = without_copies::<Account<50>>(three.config(2)).await;
-        until(|| changed.status().unwrap().leader.is_some()).await;
-        assert_in_doubt(&changed).await;
-
-        // Of two successors with the same log, the leader chooses the one with the lower ID.
-        leader.shutdown().await.unwrap();
-        assert_eq!(same.submit(&-130).await, Ok(Err("no funds".into())));
-        assert_eq!(same.status().unwrap().leader.unwrap().id, 3);
-        assert_in_doubt(&changed).await;
-        changed.shutdown().await.unwrap();
-        assert_eq!(three.start::<Account<50>>(2).await.read(&()).await, Ok(100));
+            .unwrap();
+        let restored = RaftNode::<Account<0>>::start(config).await.unwrap();
+        assert_eq!(restored.read(&()).await, Ok(107));
     });
 }
 
 #[test]
-fn members_that_are_all_in_doubt_survive_the_loss_of_their_leader() {
+fn without_a_majority_the_leader_stays_and_answers_all_reads() {
     run(async {
         let three = Three::new();
-        let leader = three.start(1).await;
-        let second = without_copies::<Account<50>>(three.config(2)).await;
-        let third = without_copies::<Account<50>>(three.config(3)).await;
-        three.join(&leader).await;
-        refuse_a_withdrawal(&leader).await;
-        until(|| difference(&second, 2).and(difference(&third, 3)).is_some()).await;
-        drop(leader);
-        while second.read(&()).await.or(third.read(&()).await) != Ok(-30) {}
-        let leader = three.start::<Account<0>>(1).await;
-        while leader.read(&()).await.unwrap() != -30 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
+        let first = three.start::<Account<0>>(1).await;
+        let second = three.start::<Account<50>>(2).await;
+        let third = three.start::<Account<0, true>>(3).await;
+        three.join(&first).await;
+        refuse_a_withdrawal(&first).await;
+        until_reported(&second, &[1, 2, 3], ALL_DIFFER).await;
+        until_reported(&third, &[1, 2, 3], ALL_DIFFER).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(leader(&first), Some(1));
+        assert_eq!(
+            (second.read(&()).await, third.read(&()).await),
+            (Ok(100), Ok(100))
+        );
+        assert_eq!(second.read_local(&()).await, Ok(-30));
+    });
+}
+
+/// Counts each command `STEP` times. A query gets as many copies of the count as it asks for.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Copies<A, const STEP: u8>(u8, std::marker::PhantomData<A>);
+
+impl<A, const STEP: u8> StateMachine for Copies<A, STEP>
+where
+    A: From<u8> + Clone + Default + Serialize + serde::de::DeserializeOwned + Send + 'static,
+{
+    const NAME: &str = "copies";
+    type Command = ();
+    type Response = ();
+    type Query = usize;
+    type Answer = (A, String);
+
+    fn apply(&mut self, _: u64, (): ()) {
+        self.0 += STEP;
+    }
+
+    fn query(&self, copies: &usize) -> (A, String) {
+        assert!(*copies > 0, "the query is faulty");
+        (self.0.into(), self.0.to_string().repeat(*copies))
+    }
+}
+
+#[test]
+fn a_read_that_the_leader_cannot_answer_fails_with_the_cause() {
+    run(async {
+        let three = Three::new();
+        let first = three.start::<Copies<u32, 1>>(1).await;
+        let wider = three.start::<Copies<u64, 2>>(2).await;
+        let signed = three.start::<Copies<i32, 3>>(3).await;
+        three.join(&first).await;
+        first.submit(&()).await.unwrap();
+        until_reported(&wider, &[1, 2, 3], ALL_DIFFER).await;
+        until_reported(&signed, &[1, 2, 3], ALL_DIFFER).await;
+        let misread = signed.read(&1).await;
+        assert!(
+            matches!(&misread, Err(RequestError::NotUpgraded(why)) if why.contains("`i32`")),
+            "{misread:?}"
+        );
+        for (copies, cause) in [(0, "panicked"), (4 << 20, "4194304")] {
+            let read = wider.read(&copies).await.map(drop);
+            assert!(
+                matches!(&read, Err(RequestError::Invalid(why)) if why.contains(cause)),
+                "{read:?}"
+            );
         }
+        assert!(wider.read(&(3 << 20)).await == Ok((1, "1".repeat(3 << 20))));
     });
 }
 
 #[test]
-fn the_advice_for_a_changed_replay_takes_the_leaders_state() {
-    run(async {
-        let three = Three::new();
-        let mut nodes = Vec::new();
-        for id in 1..=3 {
-            nodes.push(three.start::<Account<0>>(id).await);
-        }
-        three.join(&nodes[0]).await;
-        refuse_a_withdrawal(&nodes[0]).await;
-        // The last one has no member with the old program left.
-        let mut upgraded = Vec::new();
-        for (id, old) in (1..).zip(nodes) {
-            assert_eq!(old.read(&()).await, Ok(100));
-            old.shutdown().await.unwrap();
-            // A node that has given a copy has a snapshot, so that its replay does not differ.
-            let new = match RaftNode::<Account<50>>::start(three.config(id)).await {
-                Ok(node) if id > 1 => node,
-                _ => accept::<Account<50>>(three.config(id)).await,
-            };
-            assert_eq!(new.read(&()).await, Ok(100), "node {id}");
-            upgraded.push(new);
-        }
-    });
-}
-
-#[test]
-fn a_state_that_no_program_gives_again_is_accepted_and_then_stays() {
+fn a_state_that_no_program_gives_again_must_be_accepted_at_each_start() {
     type Unsteady = Account<UNSTEADY>;
     run(async {
         let three = Three::new();
         let node = three.start::<Unsteady>(1).await;
         assert_eq!(node.submit(&0).await, Ok(Ok(())));
+        let mut balances = vec![node.read(&()).await.unwrap()];
         node.shutdown().await.unwrap();
-        let node = accept::<Unsteady>(three.config(1)).await;
-        let balance = node.read(&()).await.unwrap();
-        node.shutdown().await.unwrap();
-
-        let node = three.start::<Unsteady>(1).await;
-        assert_eq!(node.read(&()).await, Ok(balance));
-        let joiner = three.start::<Unsteady>(2).await;
-        node.add_learner(2, &three.members[1].1).await.unwrap();
         for _ in 0..2 {
-            assert_eq!(node.submit(&0).await, Ok(Ok(())));
-            while joiner.read(&()).await.ok() != node.read(&()).await.ok() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+            let node = accept::<Unsteady>(three.config(1)).await;
+            balances.push(node.read(&()).await.unwrap());
+            node.shutdown().await.unwrap();
         }
+        assert!(balances.is_sorted_by(|a, b| a < b), "{balances:?}");
+    });
+}
+
+/// An account whose state also has a status of the type `S`, and that takes a `FEE` for each deposit.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Charged<S, const FEE: u64>(u64, S);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) enum OpenOrClosed {
+    #[default]
+    Open,
+    Closed,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) enum OrFrozen {
+    #[default]
+    Open,
+    Closed,
+    Frozen,
+}
+
+impl<S, const FEE: u64> StateMachine for Charged<S, FEE>
+where
+    S: Clone + Default + Serialize + serde::de::DeserializeOwned + Send + 'static,
+{
+    const NAME: &str = "charged";
+    type Command = u64;
+    type Response = ();
+    type Query = ();
+    type Answer = u64;
+
+    fn apply(&mut self, _: u64, deposit: u64) {
+        self.0 += deposit - FEE;
+    }
+
+    fn query(&self, (): &()) -> u64 {
+        self.0
+    }
+}
+
+#[test]
+fn a_new_variant_starts_but_excuses_no_changed_apply() {
+    run(async {
+        let three = Three::new();
+        let first = three.start::<Charged<OpenOrClosed, 0>>(1).await;
+        let appended = three.start::<Charged<OrFrozen, 0>>(3).await;
+        let changed = three.start::<Charged<OrFrozen, 1>>(2).await;
+        three.join(&first).await;
+        first.submit(&100).await.unwrap();
+        until_reported(&changed, &[2], SECOND_DIFFERS).await;
+        first.shutdown().await.unwrap();
+        let refused = RaftNode::<Charged<OrFrozen, 1>>::start(three.config(1)).await;
+        other_state(refused.unwrap_err());
+        let first = three.start::<Charged<OrFrozen, 0>>(1).await;
+        assert_eq!(first.read_local(&()).await, Ok(100));
+        drop(appended);
     });
 }
 

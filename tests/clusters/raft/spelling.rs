@@ -8,7 +8,7 @@ use chrono::{DateTime, FixedOffset, Utc};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::audit::{Three, difference, without_copies};
+use super::audit::{FIRST_DIFFERS, Three, differences, until_reported};
 use crate::kv::cluster::{run, until};
 
 /// An idle node with a small state compares it within this time, unless the host is very busy.
@@ -108,19 +108,16 @@ impl StateMachine for Roots {
 }
 
 #[test]
-fn a_map_that_is_written_as_a_sequence_needs_no_copy() {
+fn a_map_that_is_written_as_a_sequence_is_no_difference() {
     run(async {
         let three = Three::new();
         let leader = three.start::<Roots>(1).await;
-        let others = [
-            without_copies::<Roots>(three.config(2)).await,
-            without_copies(three.config(3)).await,
-        ];
+        let others = [three.start::<Roots>(2).await, three.start(3).await];
         three.join(&leader).await;
         leader.submit(&100).await.unwrap();
-        tokio::time::sleep(COMPARED_WITHIN).await;
+        tokio::time::sleep(COMPARED_WITHIN * 2).await;
         for (id, node) in (2..).zip(others) {
-            assert_eq!(difference(&node, id), None);
+            assert_eq!(differences(&node), []);
             node.shutdown().await.unwrap();
             assert_eq!(three.start::<Roots>(id).await.read(&()).await, Ok(100));
         }
@@ -134,16 +131,10 @@ fn members_in_two_time_zones_keep_serving_and_survive_the_loss_of_their_leader()
         let leader = three.start::<Refunds<0>>(1).await;
         let abroad = [three.start::<Refunds<9>>(2).await, three.start(3).await];
         three.join(&leader).await;
-        for day in [1, 2] {
-            leader.submit(&refund(day)).await.unwrap();
-            tokio::time::sleep(COMPARED_WITHIN).await;
-            until(|| {
-                difference(&abroad[0], 2)
-                    .or(difference(&abroad[1], 3))
-                    .is_none()
-            })
-            .await;
-        }
+        leader.submit(&refund(1)).await.unwrap();
+        until_reported(&leader, &[1], FIRST_DIFFERS).await;
+        leader.submit(&refund(2)).await.unwrap();
+        assert_eq!(leader.read(&()).await, Ok(vec![refund(1), refund(2)]));
         drop(leader);
         for node in &abroad {
             assert_eq!(node.read(&()).await, Ok(vec![refund(1), refund(2)]));

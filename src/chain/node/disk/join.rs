@@ -1,8 +1,6 @@
 //! The only code that replaces a replica's data. It first checks which of the replica's writes the
 //! source (the tail) lacks.
 
-use aqueduct_raft::internal::Audit;
-
 use super::Disk;
 use crate::error::{FormatError, NodeError};
 use crate::history::{Offer, Overlap};
@@ -26,11 +24,7 @@ impl<S: StateMachine> Disk<S> {
             _ => return Ok(None),
         };
         self.check(overlap)?;
-        let is_in_doubt = self.shared.with(|core| {
-            let audit = core.replica.audit_mut().filter(|it| it.doubt().is_some());
-            audit.map(Audit::on_copy_begun).is_some()
-        });
-        if is_in_doubt || !matches!(overlap, Overlap::All | Overlap::Committed) {
+        if !matches!(overlap, Overlap::All | Overlap::Committed) {
             return Ok(None);
         }
         self.set_aside(overlap, self.uncommitted()).await?;
@@ -81,14 +75,9 @@ impl<S: StateMachine> Disk<S> {
         }
         self.storage.install(stamp, index, file).await?;
         self.update_retention();
-        let membership = self.shared.membership.borrow().clone();
-        let members = membership.map_or(1, |it| it.0.members.len());
         self.shared.with(|core| {
             core.stamp = stamp;
             core.replica.install(stamp.epoch, state);
-            if let Some(audit) = core.replica.audit_mut() {
-                audit.on_copy_ended(members);
-            }
         });
         Ok(Ok(()))
     }

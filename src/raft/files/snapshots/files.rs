@@ -135,25 +135,14 @@ impl SnapshotDir {
     /// Atomically and durably makes this file the current snapshot, unless the current one has a
     /// higher index. A failure stops the node.
     pub fn publish(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
-        self.publish_as(unfinished, index, index)
-    }
-
-    /// Like [`SnapshotDir::publish`], but no other snapshot of this index replaces the file. One that
-    /// is being written may be of a state that has since been replaced.
-    pub(crate) fn publish_final(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
-        self.publish_as(unfinished, index, index + 1)
-    }
-
-    /// `next` is the lowest index of a snapshot that may replace this one.
-    fn publish_as(&self, unfinished: &TempFile, index: u64, next: u64) -> io::Result<()> {
-        self.replace_current(unfinished, index, next)
+        self.replace_current(unfinished, index)
             .inspect_err(|error| {
                 self.failure
                     .set(format!("`{CURRENT}` cannot be written: {error}"));
             })
     }
 
-    fn replace_current(&self, unfinished: &TempFile, index: u64, next: u64) -> io::Result<()> {
+    fn replace_current(&self, unfinished: &TempFile, index: u64) -> io::Result<()> {
         unfinished.file.sync_all()?;
         let mut published = self
             .published
@@ -163,7 +152,7 @@ impl SnapshotDir {
             return Ok(());
         }
         fs::rename(&unfinished.path, self.directory.join(CURRENT))?;
-        *published = next;
+        *published = index;
         self.is_corrupt.store(false, Ordering::Relaxed);
         // Only opening the directory can lack a descriptor, so a failed sync is never repeated.
         self.with_descriptor(|| sync_name(&self.directory.join(CURRENT)))

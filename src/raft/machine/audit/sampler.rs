@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use super::{Checksum, Clock, Digest};
+use super::{Audit, Checksum, Clock, Digest};
 use crate::machine::Machine;
 
 /// The shortest interval.
@@ -35,6 +35,8 @@ pub struct Sampler {
     /// The number of the last sample. Only that one counts.
     serial: u64,
     stage: Stage,
+    /// Whether a sample has a checksum only if that does not [vary](Audit::varies).
+    may_vary: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -51,6 +53,7 @@ pub struct Sample {
     index: u64,
     serial: u64,
     state: Box<dyn Machine>,
+    may_vary: bool,
     clock: Clock,
     cloning: Duration,
 }
@@ -78,6 +81,7 @@ impl Sampler {
             applied_at: clock(),
             serial: 0,
             stage: Stage::Free,
+            may_vary: false,
         }
     }
 
@@ -101,6 +105,15 @@ impl Sampler {
         if !matches!(self.stage, Stage::Off) {
             self.stage = Stage::Free;
         }
+    }
+
+    /// Notes that the checksum of a state has [varied](Audit::varies). Each later one is tested for that,
+    /// so the states whose checksums do not vary are still compared.
+    pub fn on_varied(&mut self) {
+        if !std::mem::replace(&mut self.may_vary, true) {
+            tracing::info!("the encoding of the state varies, and is not compared while it does");
+        }
+        self.on_replaced(self.counted_from);
     }
 
     /// Clones the state for [`Sampler::poll`], whether or not a checksum is due.
@@ -165,6 +178,7 @@ impl Sampler {
             index,
             serial: self.serial,
             state: state.duplicate(),
+            may_vary: self.may_vary,
             clock: self.clock,
             cloning: (self.clock)() - self.sampled_at,
         }
@@ -177,7 +191,10 @@ impl Sample {
     /// A state that cannot be read back has none. Its first snapshot reports that.
     pub fn check(self) -> Checked {
         let begun = (self.clock)();
-        let digest = catch_unwind(AssertUnwindSafe(|| self.state.digest()));
+        let digest = catch_unwind(AssertUnwindSafe(|| {
+            let varies = self.may_vary && Audit::varies(&*self.state);
+            (!varies).then(|| self.state.digest())?
+        }));
         Checked {
             index: self.index,
             serial: self.serial,

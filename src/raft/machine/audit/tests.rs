@@ -140,7 +140,7 @@ fn different_values_have_different_digests() {
 }
 
 fn audit(checksums: &[(u64, u64)]) -> Audit {
-    let mut audit = Audit::open(1, vec![7], None, now).unwrap();
+    let mut audit = Audit::open(1, None).unwrap();
     for (index, digest) in checksums {
         audit.record((*index, Digest(*digest)));
     }
@@ -148,7 +148,7 @@ fn audit(checksums: &[(u64, u64)]) -> Audit {
 }
 
 fn reopen(audit: &mut Audit) -> Audit {
-    Audit::open(1, vec![7], Some(&audit.unsaved(true).unwrap().encoded), now).unwrap()
+    Audit::open(1, Some(&audit.unsaved(true).unwrap().encoded)).unwrap()
 }
 
 /// These are the bytes of format 2. They also pin the hash.
@@ -162,27 +162,22 @@ fn a_stored_checksum_keeps_its_meaning() {
             Some(true),
         ))
     };
-    let mut audit = audit(&[]);
-    audit.record((5, digest(&state(2.5))));
     let stored = b"\x02\x01\x07\x01\x05\xf2\x90\xa1\xdc\x89\xda\x93\x9d.";
-    assert_eq!(audit.unsaved(true).unwrap().encoded, stored[..]);
-    let open = || Audit::open(1, vec![7], Some(stored), now).unwrap();
+    let open = || Audit::open(1, Some(stored)).unwrap();
     assert_eq!(open().earlier_index(), Some(5));
     assert!(open().check_replay(&state(2.5)));
 
     let mut changed = open();
     assert!(!changed.check_replay(&state(2.0)));
+    let mut accepted = reopen(&mut changed);
+    assert!(!accepted.check_replay(&state(2.5)));
     assert_eq!(
-        changed.unsaved(false).unwrap().encoded,
-        b"\x02\x01\x07\x02\x05"[..]
+        accepted.unsaved(true).unwrap().encoded,
+        [b"\x02\x00", &stored[3..]].concat()
     );
-    assert_eq!(
-        Audit::open(1, vec![7], Some(b"\x02\x01\x07\x02\x05"), now)
-            .unwrap()
-            .doubt(),
-        Some(5)
-    );
-    assert!(Audit::open(1, vec![7], Some(&[3]), now).is_err());
+    let differed = Audit::open(1, Some(b"\x02\x01\x07\x02\x05"));
+    assert_eq!(differed.unwrap().earlier_index(), None);
+    assert!(Audit::open(1, Some(&[3])).is_err());
 }
 
 /// Is written as a text that lists a `HashSet`, as JSON would.
@@ -212,86 +207,108 @@ fn a_replay_is_accepted_if_its_checksum_varies_by_itself() {
 }
 
 #[test]
-fn a_doubt_lasts_until_a_copy_and_is_reported_for_longer() {
-    let (mut leader, mut follower) = (audit(&[(4, 1), (8, 2)]), audit(&[(4, 1), (6, 9)]));
-    follower.compare(2, &leader.report(true));
-    assert_eq!(follower.problem(), None);
-    follower.record((8, Digest(3)));
-    assert_eq!(follower.report(false).checksums, [(4, Digest(1))]);
-    follower.compare(2, &leader.report(true));
-    assert!(follower.report(true).is_in_doubt && follower.report(true).checksums.is_empty());
-
-    let mut follower = reopen(&mut follower);
-    assert_eq!(follower.doubt(), Some(8));
-    leader.on_sent((9, Digest(4)));
-    follower.on_copied(9);
-    follower.record((9, Digest(4)));
-    follower.compare(2, &leader.report(true));
-    assert_eq!((follower.doubt(), follower.problem()), (None, Some(8)));
-    assert!(follower.unsaved(false).unwrap().needs_sync);
-    pass(REPORTED_FOR);
-    assert_eq!(follower.problem(), None);
-}
-
-#[test]
-fn hosts_that_write_a_copy_differently_stop_comparing_until_one_restarts() {
-    let mut follower = audit(&[]);
-    for index in 1..2 * INCOMPARABLE_MAX as u64 {
-        let mut leader = audit(&[(index, 1)]);
-        follower.record((index, Digest(2)));
-        follower.compare(2, &leader.report(true));
-        assert_eq!(follower.doubt(), Some(index));
-        leader.on_sent((index, Digest(1)));
-        follower.on_copied(index);
-        follower.record((index, Digest(2)));
-        for _ in 0..2 {
-            follower.compare(2, &leader.report(true));
-            assert_eq!(follower.problem(), None);
-        }
-        assert_eq!(follower.report(false).checksums, [(index, Digest(2))]);
+fn a_state_that_has_varied_is_compared_again_once_it_does_not() {
+    let mut sampler = Sampler::new(0, Duration::MAX, now);
+    sampler.on_varied();
+    for (index, text, has_checksum) in [(1, "abcdefgh", false), (2, "a", true)] {
+        pass(AUDIT_TICK);
+        let sample = sampler.poll(index, &Wrapped(Letters::from(text.to_owned())));
+        let checksum = sampler.on_checked(sample.unwrap().check());
+        assert_eq!(checksum.is_some(), has_checksum, "{text}");
     }
-    assert_eq!(follower.incomparable.len(), INCOMPARABLE_MAX);
+}
+
+/// Lets member 1 compare the checksums of members 2 and up, and returns the start of its report.
+fn compare(leader: &mut Audit, others: &[Option<&[(u64, u64)]>]) -> Option<String> {
+    for (id, checksums) in (2..).zip(others) {
+        if let Some(checksums) = checksums {
+            leader.on_received(id, audit(checksums).own);
+        }
+    }
+    let split = leader.compare(&(1..=others.len() as u64 + 1).collect());
+    leader.adopt(split);
+    let report = leader.difference()?.to_string();
+    assert!(report.ends_with("`DateTime<Local>`"), "{report}");
+    let (start, _) = report.split_once('.').unwrap();
+    Some(start.replace("the states differ after entry ", ""))
 }
 
 #[test]
-fn a_state_with_a_new_structure_takes_a_copy_but_is_not_refused_or_compared() {
-    let mut old = audit(&[(5, 1)]);
-    let stored = old.unsaved(true).unwrap().encoded;
-    let open = |layouts| Audit::open(1, layouts, Some(&stored), now).unwrap();
-    assert!(!open(vec![7, 8]).check_replay(&Wrapped(2_u8)));
-    let mut new = open(vec![8]);
-    assert!(new.check_replay(&Wrapped(2_u8)));
-    assert_eq!(new.doubt(), Some(5));
-    new.on_copied(5);
-    new.record((5, Digest(2)));
-    old.compare(2, &new.report(true));
-    assert_eq!(old.doubt(), None);
+fn a_report_lists_only_members_that_were_compared_at_or_after_the_difference() {
+    let mut leader = audit(&[(4, 1), (8, 2)]);
+    assert_eq!(compare(&mut leader, &[Some(&[(4, 1), (6, 9)]), None]), None);
+    let others = [Some(&[(4, 1), (8, 3)][..]), Some(&[(4, 1)])];
+    assert_eq!(
+        compare(&mut leader, &others).unwrap(),
+        "8: member 1 agrees with no other; member 2 agrees with no other"
+    );
+    assert_eq!(
+        compare(&mut leader, &[None, Some(&[(8, 3)])]).unwrap(),
+        "8: member 1 agrees with no other; members 2 and 3 agree"
+    );
+    assert!(leader.differs_from(3) && !leader.differs_from(1) && !leader.differs_from(4));
+}
+
+#[test]
+fn a_difference_outlasts_later_entries_an_outage_and_an_election_until_it_ends() {
+    let mut leader = audit(&[(4, 1)]);
+    let report = compare(&mut leader, &[Some(&[(4, 1)]), Some(&[(4, 2)])]).unwrap();
+    assert_eq!(
+        report,
+        "4: members 1 and 2 agree; member 3 agrees with no other"
+    );
+    for entry in 5..100 {
+        leader.record((entry, Digest(entry)));
+        // Member 2 is one checksum behind, and member 3 goes down.
+        let (second, third) = ([(entry - 1, entry - 1)], [(entry, 0)]);
+        let others = [
+            (entry > 5).then_some(&second[..]),
+            (entry < 9).then_some(&third),
+        ];
+        assert_eq!(compare(&mut leader, &others).unwrap(), report, "{entry}");
+    }
+    let split = leader.split().unwrap().clone();
+    let successor = || {
+        let mut successor = audit(&[(100, 1)]);
+        successor.follow(split.clone());
+        successor
+    };
+    assert_eq!(
+        compare(&mut successor(), &[None, Some(&[])]).unwrap(),
+        report
+    );
+    // It ends when the member agrees again, or is removed.
+    assert_eq!(compare(&mut successor(), &[None, Some(&[(100, 1)])]), None);
+    assert_eq!(compare(&mut successor(), &[None]), None);
+}
+
+#[test]
+fn a_lasting_difference_hides_no_later_one() {
+    let mut leader = audit(&[(4, 1)]);
+    let abroad = Some(&[(4, 2)][..]);
+    assert_eq!(
+        compare(&mut leader, &[abroad, abroad, abroad]).unwrap(),
+        "4: member 1 agrees with no other; members 2, 3 and 4 agree"
+    );
+    leader.record((9, Digest(1)));
+    let (abroad, wrong) = (Some(&[(9, 2)][..]), Some(&[(9, 3)][..]));
+    assert_eq!(
+        compare(&mut leader, &[abroad, wrong, abroad]).unwrap(),
+        "9: member 1 agrees with no other; members 2 and 4 agree; member 3 agrees with no other"
+    );
 }
 
 #[test]
 fn a_node_keeps_and_compares_few_checksums() {
-    let mut follower = audit(&Vec::from_iter((1..=1_000).map(|it| (it, 0))));
-    assert_eq!(follower.report(true).checksums.len(), CHECKSUMS_MAX);
-    let mut flood = audit(&[]).report(true);
-    flood.checksums = Vec::from_iter((1..=1_000).map(|it| (it, Digest(1))));
-    follower.compare(2, &flood);
-    assert_eq!(follower.doubt(), None);
-}
-
-#[test]
-fn copies_that_keep_happening_take_less_than_half_of_the_time() {
-    let (second, mut follower, mut copying) = (Duration::from_secs(1), audit(&[]), 0);
-    for _ in 0..1_000 {
-        if follower.may_copy() {
-            follower.on_copy_begun();
-            pass(7 * second);
-            follower.on_copy_ended(5);
-            copying += 7;
-        }
-        pass(second);
+    let mut leader = audit(&Vec::from_iter((1..=1_000).map(|it| (it, 0))));
+    assert_eq!(leader.own().0.len(), CHECKSUMS_MAX);
+    for id in 2..100 {
+        let flood = (1..=1_000).map(|it| (it, Digest(0)));
+        leader.on_received(id, Checksums(flood.collect()));
     }
-    let share = 4.0 * f64::from(copying) / (now() - Time::ZERO).as_secs_f64();
-    assert!((0.3..0.5).contains(&share), "four followers take {share}");
+    assert!(!leader.compare(&[1, 2].into()).has_difference());
+    let kept = leader.others.iter().map(|(id, it)| (*id, it.0.len()));
+    assert_eq!(Vec::from_iter(kept), [(2, CHECKSUMS_MAX)]);
 }
 
 /// Takes this many milliseconds to clone, and four times as long to decode.

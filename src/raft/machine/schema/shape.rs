@@ -1,15 +1,10 @@
 //! [`Shape`]: what decides how postcard reads a type. Its encoding is stored and sent.
 
-use std::hash::Hasher;
-
 use serde::{Deserialize, Serialize};
-use siphasher::sip::SipHasher13;
 
 /// The name of a list whose type drops duplicates, and of any other. Records of 0.2.0 call both `Vec`.
 pub(super) const SET: &str = "Set";
 pub(super) const SEQUENCE: &str = "Sequence";
-/// How many levels of a type its layout covers.
-const LAYOUT_LEVELS: usize = 32;
 
 /// A type and all that it contains, as a graph whose root is the first node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -59,41 +54,11 @@ pub(super) enum Kind {
     Enum,
 }
 
-impl Node {
-    fn only_field(&self) -> Option<usize> {
-        match (self.kind, &self.parts[..]) {
-            (Kind::Record, [part]) => Some(part.node),
-            _ => None,
-        }
-    }
-}
-
 impl Shape {
     /// Returns whether there is a root, and each part refers to a node.
     pub(super) fn is_valid(&self) -> bool {
         let mut parts = self.nodes.iter().flat_map(|it| &it.parts);
         !self.nodes.is_empty() && parts.all(|it| it.node < self.nodes.len())
-    }
-
-    /// Returns a hash of the kinds of all parts. It ignores names, widths and single fields, so it is
-    /// the same for two types only if they have the same values.
-    pub(super) fn layout(&self) -> u64 {
-        let unwrapped = |number: usize| {
-            let inner = |it: &usize| self.nodes[*it].only_field();
-            let chain = std::iter::successors(Some(number), inner);
-            chain.take(LAYOUT_LEVELS).last().unwrap_or(number)
-        };
-        let mut hashes = vec![0; self.nodes.len()];
-        for _ in 0..LAYOUT_LEVELS {
-            let hash = |node: &Node| {
-                let parts = node.parts.iter().map(|it| hashes[unwrapped(it.node)]);
-                let mut hasher = SipHasher13::new_with_keys(node.kind as u64, 0);
-                parts.for_each(|it: u64| hasher.write(&it.to_le_bytes()));
-                hasher.finish()
-            };
-            hashes = self.nodes.iter().map(hash).collect();
-        }
-        hashes[unwrapped(0)]
     }
 
     /// Returns the names that show whether a part has moved. A field of a tuple has that of its type.

@@ -139,20 +139,6 @@ fn a_type_that_panics_at_an_error_is_traced() {
 }
 
 #[test]
-fn only_a_change_of_the_values_changes_the_layout() {
-    fn layout<T: DeserializeOwned>() -> u64 {
-        trace::<T>().layout()
-    }
-    assert_eq!(layout::<first::C>(), layout::<renamed::D>());
-    assert_eq!(
-        layout::<(u32, u64, Vec<u8>)>(),
-        layout::<(ids::User, u64, Bytes)>()
-    );
-    assert_ne!(layout::<first::C>(), layout::<appended::C>());
-    assert_ne!(layout::<tree::T>(), layout::<signed_tree::T>());
-}
-
-#[test]
 fn the_stored_schema_remembers_a_variant_across_a_rollback() {
     let (state, commands) = (None, Some(0));
     let adopt = |schema: Schema, stored| schema.adopt(stored, InUse { state, commands });

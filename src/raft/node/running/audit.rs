@@ -1,4 +1,4 @@
-//! The task that takes a node's checksums, compares them with the leader's, and ends a doubt.
+//! The task that takes a node's checksums, and compares them with those of the other members.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -6,20 +6,19 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aqueduct_rpc::msg::{Codec, Postcard};
-use tokio::task::JoinSet;
+use aqueduct_rpc::msg::{Codec, Postcard, RpcError, code};
 use tokio::time::timeout;
 
 use crate::local::{Leader, Leadership};
-use crate::machine::audit::{AUDIT_TICK, Audit, Digest, Report, Sampler};
+use crate::machine::audit::{AUDIT_TICK, Sampler, Split};
 use crate::net::Errand;
 use crate::node::leading::Leading;
-use crate::node::protocol::{CHECKSUMS, COPY};
+use crate::node::protocol::COMPARE;
 
-/// How long a member may take to send its checksums.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the task waits for the leader's response.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs until Raft stops, and stops it if the state cannot be stored.
+/// Runs until Raft stops, and stops it if the checksum cannot be stored.
 pub(super) async fn run(node: Arc<Leading>) {
     let failed = tokio::select! {
         () = node.local.stopped() => return,
@@ -32,109 +31,49 @@ pub(super) async fn run(node: Arc<Leading>) {
     }
 }
 
-async fn tick(node: &Arc<Leading>) -> io::Result<Infallible> {
-    let store = &node.store;
+async fn tick(node: &Leading) -> io::Result<Infallible> {
     loop {
         let mut changes = node.local.monitor.subscribe();
-        if store.doubt().is_none() {
-            store.take_checksum(Sampler::poll).await?;
-        }
+        node.store.take_checksum(Sampler::poll).await?;
         match node.local.leader() {
-            Leadership::At(leader) => follow(node, &leader).await?,
-            Leadership::Here if store.doubt().is_some() => give_way(node).await?,
-            _ => {}
+            Leadership::At(leader) => _ = timeout(COMPARE_TIMEOUT, follow(node, &leader)).await,
+            Leadership::Here => lead(node).await?,
+            Leadership::Unknown => {}
         }
-        store.save_audit(false).await?;
+        node.store.save_audit(false).await?;
         let _ = timeout(AUDIT_TICK, changes.changed()).await;
     }
 }
 
-/// Compares the state with the leader's, and takes a copy if it is in doubt.
-async fn follow(node: &Leading, leader: &Leader) -> io::Result<()> {
-    let store = &node.store;
-    let Some(report) = ask(node, leader).await.filter(|it| !it.is_in_doubt) else {
-        return Ok(());
+/// Sends this node's checksums to the leader, and takes its split.
+pub(super) async fn follow(node: &Leading, leader: &Leader) -> Result<(), String> {
+    let net = &node.local.net;
+    let link = net.link(&leader.id, &leader.address, Errand::Read).await?;
+    let own = Postcard.encode_unchecked(node.store.audit().own());
+    let split = match link.call(COMPARE, own.map_err(|it| it.to_string())?).await {
+        Ok(response) => Postcard.decode(&response).map_err(|it| it.to_string())?,
+        // A leader of 0.4.0 compares nothing with this node.
+        Err(RpcError::Remote(it)) if it.code == code::UNKNOWN_METHOD => Split::default(),
+        Err(error) => return Err(error.to_string()),
     };
-    if store.audit(|it| it.contradicts(&report)) && store.varies().await? {
-        store.audit(Audit::on_varied);
-    }
-    store.audit(|it| it.compare(leader.id, &report));
-    if !store.audit(|it| it.doubt().is_some() && it.may_copy()) {
-        return Ok(());
-    }
-    store.save_audit(false).await?;
-    store.audit(Audit::on_copy_begun);
-    if let Err(error) = copy(node, leader, report).await {
-        tracing::warn!(%error, "cannot copy the state of node {}", leader.id);
-    }
-    let members = node.local.members().nodes().count();
-    store.audit(|it| it.on_copy_ended(members));
+    node.store.audit().follow(split);
     Ok(())
 }
 
-async fn copy(node: &Leading, leader: &Leader, mut report: Report) -> io::Result<()> {
-    let (local, store) = (&node.local, &node.store);
-    let receiving = async {
-        let link = local.net.link(&leader.id, &leader.address, Errand::Copy);
-        let link = link.await.map_err(io::Error::other)?;
-        let body = link.download(COPY, store.received_bytes_max).await;
-        let mut body = body.map_err(io::Error::other)?;
-        let digest = Digest(bytes::Buf::try_get_u64(&mut body)?);
-        let (state, ours) = store.read_copy(body).await?;
-        local.wait_applied(ours.0).await;
-        Ok::<_, io::Error>((state, ours, digest))
-    };
-    let deposed = |it: &openraft::metrics::RaftServerMetrics<_>| {
-        (it.current_leader != Some(leader.id)).then_some(())
-    };
-    let (state, ours, theirs) = tokio::select! {
-        received = receiving => received?,
-        _ = local.monitor.until(deposed) => return Err(io::Error::other("it no longer leads")),
-    };
-    store.take_copy(state).await?;
-    report.sent = Some((ours.0, theirs));
-    store.audit(|audit| {
-        audit.on_copied(ours.0);
-        audit.record(ours);
-        audit.compare(leader.id, &report);
-    });
-    Ok(())
-}
-
-/// Hands the leadership to a voter whose state is not in doubt. If none takes it, this node's state counts.
-async fn give_way(node: &Arc<Leading>) -> io::Result<()> {
+/// Compares the members' checksums, and hands over to a majority that does not agree with this node.
+async fn lead(node: &Leading) -> io::Result<()> {
     let (local, members) = (&node.local, node.local.members());
-    // A node that was the leader before its restart may only believe that it still is.
-    if local.read_index().await.is_err() {
-        return Ok(());
-    }
-    let mut asking = JoinSet::new();
-    for (&id, member) in members.nodes().filter(|it| *it.0 != local.id) {
-        let (node, address) = (node.clone(), member.addr.clone());
-        asking.spawn(async move {
-            let report = ask(&node, &Leader { id, address }).await?;
-            (!report.is_in_doubt).then_some(id)
-        });
-    }
-    let trusted = BTreeSet::from_iter(asking.join_all().await.into_iter().flatten());
-    local.hand_over_to(|id| trusted.contains(id)).await;
-    if local.read_index().await.is_ok() {
-        node.store.keep_state().await?;
-        node.store.audit(Audit::on_kept);
+    let ids = BTreeSet::from_iter(members.nodes().map(|it| *it.0));
+    let split = node.store.compare(&ids).await?;
+    // A successor that knew of no difference would let the members answer from their own states.
+    let informed = node.store.audit().informed().clone();
+    let majority = split.groups().find(|it| local.is_quorum(it));
+    if let Some(majority) = majority.filter(|it| !it.contains(&local.id))
+        && let Some(successor) = local
+            .hand_over_to(|id| majority.contains(id) && informed.contains(id))
+            .await
+    {
+        tracing::warn!("a majority has another state, so node {successor} has taken over");
     }
     Ok(())
-}
-
-/// Asks a member for its checksums, and tells it of this node's problem.
-async fn ask(node: &Leading, member: &Leader) -> Option<Report> {
-    let asking = async {
-        let link = node
-            .local
-            .net
-            .link(&member.id, &member.address, Errand::Read);
-        let problem = Postcard.encode_unchecked(&node.store.audit(|it| it.problem()));
-        let response = link.await.ok()?.call(CHECKSUMS, problem.ok()?).await;
-        Postcard.decode(&response.ok()?).ok()
-    };
-    timeout(REPORT_TIMEOUT, asking).await.ok()?
 }

@@ -3,20 +3,30 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use aqueduct_rpc::msg::{Codec, Postcard, RpcError};
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::Running;
-use super::requests::{Forms, Served, Written};
+use super::requests::{EncodeQuery, Forms, Served, Written};
+use super::{Running, audit};
 use crate::local::Leader;
+use crate::machine::query::PassedQuery;
 use crate::machine::sessions::Ticket;
 use crate::net::{Errand, Link};
 use crate::node::entry::{Operation, Outcome, Payload, Stage};
 use crate::node::error::RequestError;
-use crate::node::protocol::{PROPOSE, READ_INDEX, Reply, WINDOW_FULL};
+use crate::node::protocol::{PROPOSE, QUERY, READ_INDEX, Reply, WINDOW_FULL};
 use crate::node::window::AttemptError;
+
+/// What the leader gives a read.
+pub(super) enum Granted {
+    /// The index after which this node's state can answer.
+    Index(u64),
+    /// The encoded answer, unless the version of the leader's state has none.
+    Answer(Option<Bytes>),
+}
 
 /// What the attempts of one request have found.
 #[derive(Default)]
@@ -119,23 +129,37 @@ impl Running {
     }
 
     /// Waits until this node's state includes every write that has completed, and has reached `needs`.
-    pub(super) async fn catch_up(&self, needs: Stage) -> Result<(), RequestError> {
+    /// If that state differs from the leader's, the leader answers `query` instead.
+    pub(super) async fn catch_up(
+        &self,
+        needs: Stage,
+        query: EncodeQuery<'_>,
+    ) -> Result<Granted, RequestError> {
         let attempts = Attempts::default();
         let catching_up = async {
-            let here = || async { Ok(self.leading.read_index(needs).await?) };
+            let here = || async { Ok(Granted::Index(self.leading.read_index(needs).await?)) };
             let there = |leader: Leader| async move {
-                call(
-                    self.link(&leader, Errand::Read).await?,
-                    &leader,
-                    READ_INDEX,
-                    &needs,
-                )
-                .await
+                // Each read copies its future, so the rare and large parts are boxed.
+                if self.leading.store.audit().split().is_none() {
+                    // The leader may know of a difference from before this node's restart.
+                    let asked = Box::pin(audit::follow(&self.leading, &leader)).await;
+                    asked.map_err(|why| RequestError::Unavailable(failed(&leader, why)))?;
+                }
+                let link = self.link(&leader, Errand::Read).await?;
+                if self.leading.store.audit().differs_from(leader.id) {
+                    let request = (needs, self.passed(query).map_err(RequestError::not_passed)?);
+                    let answer = Box::pin(call(link, &leader, QUERY, &request)).await;
+                    return answer.map(Granted::Answer);
+                }
+                let index = call(link, &leader, READ_INDEX, &needs).await;
+                index.map(Granted::Index)
             };
-            let index = self.at_leader(here, there, &attempts).await?;
-            attempts.lock().why = Some("this node has not caught up".into());
-            self.leading.local.wait_applied(index).await;
-            self.leading.check_running()
+            let granted = self.at_leader(here, there, &attempts).await?;
+            if let Granted::Index(index) = granted {
+                attempts.lock().why = Some("this node has not caught up".into());
+                self.leading.local.wait_applied(index).await;
+            }
+            self.leading.check_running().map(|()| granted)
         };
         let result = timeout(self.config.timeout, catching_up).await;
         result.unwrap_or_else(|_| {
@@ -143,6 +167,15 @@ impl Running {
             Err(RequestError::Unavailable(
                 why.unwrap_or("the read timed out".into()),
             ))
+        })
+    }
+
+    fn passed(&self, query: EncodeQuery<'_>) -> Result<PassedQuery, String> {
+        let versions = &self.leading.store.format.versions;
+        Ok(PassedQuery {
+            version: versions.newest(),
+            encoded: query()?,
+            types: versions.get(versions.newest())?.queries.types()?,
         })
     }
 

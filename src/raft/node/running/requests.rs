@@ -5,12 +5,12 @@ use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Sleep, sleep, timeout};
 
 use super::Running;
+use super::forward::Granted;
 use crate::local::{Leader, Members};
 use crate::machine::Response;
-use crate::machine::audit::Audit;
 use crate::node::backup::Backup;
 use crate::node::entry::{Command, Outcome, Stage};
 use crate::node::error::RequestError;
@@ -18,6 +18,16 @@ use crate::node::runtime::Boxed;
 use crate::node::store::StateGuard;
 
 pub(super) type Served<'a, T> = Boxed<'a, Result<T, RequestError>>;
+
+/// Encodes a query for the leader, or says why that is impossible.
+pub(in crate::node) type EncodeQuery<'a> = &'a (dyn Fn() -> Result<Bytes, String> + Sync);
+
+/// What answers a linearizable read.
+pub(in crate::node) enum Source {
+    Here(StateGuard),
+    /// The leader's encoded answer, unless the version of its state has none.
+    Leader(Option<Bytes>),
+}
 
 /// A command, encoded for each version of the state machine that may apply it.
 pub(in crate::node) struct Forms {
@@ -88,8 +98,10 @@ pub struct NodeStatus {
     pub version: usize,
     /// Why this node cannot replicate to a member, unless another node leads. Under its own ID, a node
     /// reports that it was removed, that its disk has not answered for 5 s, that it cannot store a
-    /// snapshot, or that the cluster knows it at another address. A member whose state has differed is
-    /// listed by itself and by the leader, for ten minutes after it has taken a copy.
+    /// snapshot, or that the cluster knows it at another address.
+    ///
+    /// While states differ, every member also reports who agrees with whom. It lists that under each
+    /// member whose state is not that of a majority of the voters.
     pub problems: BTreeMap<u64, String>,
     /// The members that a node without data waits for. The one with the lowest ID waits for those that
     /// have not answered, and the others wait for it to create the cluster, or for a leader to add them.
@@ -126,49 +138,35 @@ impl Running {
         })
     }
 
-    /// Locks the state once it includes every write that has completed, and has at least this version.
-    pub(in crate::node) fn current_state(&self, version: usize) -> Served<'_, StateGuard> {
-        self.runtime
-            .enter(self.state_after(self.catch_up(Stage::with_version(version))))
+    /// Finds a state that includes every write that has completed, and has at least this version.
+    pub(in crate::node) fn read<'a>(
+        &'a self,
+        version: usize,
+        query: EncodeQuery<'a>,
+    ) -> Served<'a, Source> {
+        self.runtime.enter(async move {
+            let deadline = sleep(self.config.timeout);
+            match self.catch_up(Stage::with_version(version), query).await? {
+                Granted::Index(_) => self.state_before(deadline).await.map(Source::Here),
+                Granted::Answer(answer) => Ok(Source::Leader(answer)),
+            }
+        })
     }
 
     pub(in crate::node) fn local_state(&self) -> Served<'_, StateGuard> {
-        self.runtime.enter(self.state_after(async {
+        self.runtime.enter(async {
             self.leading.check_running()?;
             let checked = self.leading.local.check_local_read();
-            checked.map_err(RequestError::Unavailable)
-        }))
+            checked.map_err(RequestError::Unavailable)?;
+            self.state_before(sleep(self.config.timeout)).await
+        })
     }
 
-    /// Locks the state after `check`, which must end within the timeout.
-    async fn state_after(
-        &self,
-        check: impl Future<Output = Result<(), RequestError>>,
-    ) -> Result<StateGuard, RequestError> {
-        let deadline = sleep(self.config.timeout);
-        check.await?;
-        let store = &self.leading.store;
-        let locking = async {
-            if store.doubt().is_some() {
-                // Each read copies its future, so this rare and large part is boxed.
-                Box::pin(self.until_trusted()).await?;
-            }
-            store.state().await.map_err(RequestError::stopped)
-        };
+    async fn state_before(&self, deadline: Sleep) -> Result<StateGuard, RequestError> {
         tokio::select! {
             biased;
-            state = locking => state,
-            () = deadline => Err(RequestError::Unavailable(match store.doubt() {
-                Some(_) => "this node's state is in doubt, and it waits for a copy".into(),
-                None => "the read timed out".into(),
-            })),
-        }
-    }
-
-    async fn until_trusted(&self) -> Result<(), RequestError> {
-        tokio::select! {
-            () = self.leading.store.trusted() => Ok(()),
-            () = self.leading.local.stopped() => Err(self.leading.why_stopped()),
+            state = self.leading.store.state() => state.map_err(RequestError::stopped),
+            () = deadline => Err(RequestError::Unavailable("the read timed out".into())),
         }
     }
 
@@ -179,13 +177,12 @@ impl Running {
         is_current: bool,
     ) -> Boxed<'_, io::Result<u64>> {
         self.runtime.enter(async move {
-            let ready = self.state_after(async {
-                match is_current {
-                    true => self.catch_up(Stage::Bare).await,
-                    false => self.leading.check_running(),
-                }
-            });
-            drop(ready.await.map_err(io::Error::other)?);
+            let no_query = || Err("call `backup` there, or `backup_local` here".into());
+            let ready = match is_current {
+                true => self.read(0, &no_query).await.map(drop),
+                false => self.leading.check_running(),
+            };
+            ready.map_err(io::Error::other)?;
             let (store, net) = (self.leading.store.clone(), &self.leading.local.net);
             let founding_id = net.founding_id();
             let saving = tokio::task::spawn_blocking(move || {
@@ -238,6 +235,19 @@ impl Running {
         }
     }
 
+    /// Adds the report of a difference to each member whose state is not that of a majority.
+    fn with_differences(&self, mut problems: BTreeMap<u64, String>) -> BTreeMap<u64, String> {
+        let Some(split) = self.leading.store.audit().difference().cloned() else {
+            return problems;
+        };
+        let local = &self.leading.local;
+        for id in split.groups().filter(|it| !local.is_quorum(it)).flatten() {
+            let other = problems.remove(id).map_or(String::new(), |it| it + "; ");
+            problems.insert(*id, format!("{other}{split}"));
+        }
+        problems
+    }
+
     pub(in crate::node) fn status(&self) -> Result<NodeStatus, RequestError> {
         self.leading.check_running()?;
         let (local, leader, members) = (
@@ -246,10 +256,7 @@ impl Running {
             self.leading.local.members(),
         );
         let data = local.monitor.data().clone();
-        let differences = self.leading.differences().into_iter();
-        let problems = differences
-            .map(|(id, index)| (id, Audit::describe(index)))
-            .chain(local.problems().into_iter().map(|it| (it.id, it.text)));
+        let problems = local.problems().into_iter().map(|it| (it.id, it.text));
         let known_at = members.get_node(&local.id).map(|it| &it.addr);
         let misplaced = known_at
             .filter(|it| leader.is_none() && **it != self.config.members[&local.id])
@@ -269,7 +276,7 @@ impl Running {
             applied_index: data.last_applied.map_or(0, |id| id.index),
             purged_index: data.purged.map_or(0, |id| id.index),
             version: self.versions().0,
-            problems: problems.chain(misplaced).collect(),
+            problems: self.with_differences(problems.chain(misplaced).collect()),
             waiting_for: self.waiting_for(),
         })
     }

@@ -1,21 +1,18 @@
-//! Connects the store to its [`Audit`]: takes checksums, and gives and takes copies of the state.
+//! Connects the store to its [`Audit`]: takes checksums of the state, and checks its replay.
 
-use std::fs::File;
-use std::io::{self, Seek};
+use std::collections::BTreeSet;
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aqueduct_net::system_clock;
-use bytes::Bytes;
 use openraft::RaftLogReader;
-use tokio::sync::watch;
 
 use super::{Store, has_failed};
 use crate::local::replicated::{Replicated, run_blocking};
 use crate::machine::Machine;
-use crate::machine::audit::{Audit, Checksum, Digest, Sample, Sampler};
+use crate::machine::audit::{Audit, Sample, Sampler, Split};
 use crate::node::entry::Entry;
-use crate::node::state::State;
 
 /// The longest time for which the clone for a checksum may hold up reads and writes.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -23,14 +20,15 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Auditor {
     /// Lock it after the state, and only on a blocking thread.
     sampler: Mutex<Sampler>,
-    audit: watch::Sender<Audit>,
+    /// Lock it last.
+    audit: Mutex<Audit>,
 }
 
 impl Auditor {
     pub(super) fn new(audit: Audit, index: u64) -> Self {
         Auditor {
             sampler: Mutex::new(Sampler::new(index, PAUSE_MAX, system_clock::boot)),
-            audit: watch::Sender::new(audit),
+            audit: Mutex::new(audit),
         }
     }
 
@@ -38,40 +36,27 @@ impl Auditor {
         self.sampler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn audit(&self) -> MutexGuard<'_, Audit> {
+        self.audit.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Forgets the samples and checksums of the old state. The caller holds the state's lock.
     pub(super) fn on_replaced(&self, index: u64) {
         let mut sampler = self.sampler();
         sampler.on_replaced(index);
-        self.audit.send_modify(Audit::on_replaced);
+        self.audit().forget_own();
     }
 }
 
 impl Store {
-    /// Reads or changes the audit.
-    pub(in crate::node) fn audit<T>(&self, work: impl FnOnce(&mut Audit) -> T) -> T {
-        let mut result = None;
-        self.auditor.audit.send_if_modified(|audit| {
-            let before = audit.doubt();
-            result = Some(work(audit));
-            audit.doubt() != before
-        });
-        result.expect("the closure has run")
-    }
-
-    /// Returns the entry after which the state differed, while it must answer nothing.
-    pub(in crate::node) fn doubt(&self) -> Option<u64> {
-        self.auditor.audit.borrow().doubt()
-    }
-
-    /// Waits until the state is not in doubt.
-    pub(in crate::node) async fn trusted(&self) {
-        let mut audit = self.auditor.audit.subscribe();
-        drop(audit.wait_for(|it| it.doubt().is_none()).await);
+    pub(in crate::node) fn audit(&self) -> MutexGuard<'_, Audit> {
+        self.auditor.audit()
     }
 
     /// Stores what has changed in the audit.
     pub(in crate::node) async fn save_audit(&self, is_last: bool) -> io::Result<()> {
-        match self.audit(|it| it.unsaved(is_last)) {
+        let unsaved = self.audit().unsaved(is_last);
+        match unsaved {
             Some(unsaved) => self.log.save_checksum(unsaved).await,
             None => Ok(()),
         }
@@ -84,10 +69,7 @@ impl Store {
         is_comparable: impl FnOnce(usize) -> bool,
     ) -> io::Result<Option<u64>> {
         let mut applied = self.state().await?.applied.index();
-        let Some(index) = self
-            .audit(|it| it.earlier_index())
-            .filter(|it| *it >= applied)
-        else {
+        let Some(index) = self.audit().earlier_index().filter(|it| *it >= applied) else {
             return Ok(None);
         };
         // A log that has no entry applied begins at the index 0.
@@ -102,7 +84,7 @@ impl Store {
         if !is_comparable(state.stage.version()) {
             return Ok(None);
         }
-        let check = move || Ok(store.audit(|it| it.check_replay(&*state.machine)));
+        let check = move || Ok(store.audit().check_replay(&*state.machine));
         Ok((!run_blocking(check).await?).then_some(index))
     }
 
@@ -124,7 +106,7 @@ impl Store {
             if let Some(checked) = sample.map(Sample::check) {
                 let mut sampler = store.auditor.sampler();
                 if let Some(checksum) = sampler.on_checked(checked) {
-                    store.audit(|it| it.record(checksum));
+                    store.audit().record(checksum);
                 }
             }
             Ok(())
@@ -132,82 +114,26 @@ impl Store {
         .await
     }
 
-    /// Returns whether the state's checksum [varies](Audit::varies).
-    pub(in crate::node) async fn varies(self: &Arc<Self>) -> io::Result<bool> {
-        let store = self.clone();
-        run_blocking(move || Ok(Audit::varies(&*store.copy()?.machine))).await
-    }
-
-    /// Takes a snapshot for another member, and returns it with the state's digest. This blocks.
-    pub(in crate::node) fn give_copy(self: &Arc<Self>) -> io::Result<(Digest, File)> {
-        let state = self.copy()?;
-        let digest = state.machine.duplicate().digest();
-        let file = self.save(state)?;
-        Ok((digest.ok_or(io::ErrorKind::InvalidData)?, file))
-    }
-
-    /// Decodes another member's snapshot, and returns it with the checksum that it has here.
-    pub(in crate::node) async fn read_copy(
+    /// On the leader, compares the checksums of these members, and returns the result.
+    pub(in crate::node) async fn compare(
         self: &Arc<Self>,
-        bytes: Bytes,
-    ) -> io::Result<(State, Checksum)> {
-        let store = self.clone();
-        run_blocking(move || {
-            let state = store.format.decode(store.format.verify(&bytes)?)?;
-            drop(bytes);
-            let digest = state.machine.duplicate().digest();
-            let checksum = (
-                state.applied.index(),
-                digest.ok_or(io::ErrorKind::InvalidData)?,
-            );
-            Ok((state, checksum))
-        })
-        .await
-    }
-
-    /// Replaces the state with a copy from an entry that this node has applied, and stores that.
-    ///
-    /// Raft does not notice, because the copy first applies the later entries too.
-    pub(in crate::node) async fn take_copy(self: &Arc<Self>, mut copy: State) -> io::Result<()> {
-        let mut own = self.state().await?;
-        while copy.applied.index() < own.applied.index() {
-            let entries = self.entries(copy.applied.index() + 1, own.applied.index());
-            let (entries, store) = (entries.await?, self.clone());
-            copy = run_blocking(move || {
-                for entry in entries {
-                    let applied = copy.apply(&store.format.versions, entry);
-                    applied.map_err(io::Error::other)?;
+        members: &BTreeSet<u64>,
+    ) -> io::Result<Split> {
+        let mut split = self.audit().compare(members);
+        if self.audit().is_news(&split) {
+            let store = self.clone();
+            split = run_blocking(move || {
+                if !Audit::varies(&*store.copy()?.machine) {
+                    return Ok(split);
                 }
-                Ok(copy)
+                store.auditor.sampler().on_varied();
+                store.audit().forget_own();
+                Ok(Split::default())
             })
             .await?;
         }
-        if copy.applied.last != own.applied.last {
-            return Err(io::Error::other("the copy is from another history"));
-        }
-        let store = self.clone();
-        run_blocking(move || {
-            store.auditor.on_replaced(copy.applied.index());
-            let old = std::mem::replace(&mut *own, copy);
-            drop((own, old));
-            store.save(store.copy()?).map(drop)
-        })
-        .await
-    }
-
-    /// Stores the state as it is, because a replay might give yet another one.
-    pub(in crate::node) async fn keep_state(self: &Arc<Self>) -> io::Result<()> {
-        let store = self.clone();
-        run_blocking(move || store.save(store.copy()?).map(drop)).await
-    }
-
-    /// Makes this state the current snapshot, and returns the file. This blocks.
-    fn save(self: &Arc<Self>, state: State) -> io::Result<File> {
-        let unfinished = self.files.begin()?;
-        let index = self.write_snapshot(state, &unfinished.file)?.index();
-        self.files.publish_final(&unfinished, index)?;
-        let mut file = self.files.duplicate(&unfinished)?;
-        file.rewind().map(|()| file)
+        self.audit().adopt(split.clone());
+        Ok(split)
     }
 
     /// Reads some entries from `first` on, and none after `last`.
