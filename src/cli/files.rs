@@ -14,6 +14,7 @@ use crate::keys::{ClientKeys, ServerKeys};
 use crate::metrics::Metrics;
 use crate::outage::Outage;
 use crate::pattern::{Glob, any_of};
+use crate::pool::Pool;
 use crate::tcp::{ClientTcp, ServerTcp};
 use crate::transfer::failure::Failure;
 use crate::transfer::inbox::Inbox;
@@ -140,6 +141,8 @@ pub(crate) struct ReceiveOptions {
     #[command(flatten)]
     tcp: ServerTcp,
     #[command(flatten)]
+    pool: Pool,
+    #[command(flatten)]
     metrics: Metrics,
     #[command(flatten)]
     keys: ServerKeys,
@@ -236,7 +239,7 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
     let (config, clients) = options.keys.load(move |line| logger.problem(line))?;
     let config = options
         .outage
-        .server(options.tcp.apply(config), PROBE, PROBE);
+        .server(options.pool.apply(options.tcp.apply(config)), PROBE, PROBE);
     let config = Server::Receive.announce(config);
     transport::configure(config.clone());
     let receiver = Receiver {

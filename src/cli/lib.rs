@@ -30,6 +30,7 @@ mod nohup;
 mod outage;
 mod pattern;
 mod perf;
+mod pool;
 mod silence;
 mod slow;
 mod ssh;

@@ -73,7 +73,9 @@ fn is_timeout(duration: Duration) -> bool {
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(crate) connect_timeout: Duration,
-    pub(crate) user_timeout: Option<Duration>,
+    pub(crate) peer_timeout: Option<Duration>,
+    /// `None` stands for the default, which depends on `peer_timeout`.
+    user_timeout: Option<Option<Duration>>,
     pub(crate) idle_timeout: Option<Duration>,
     pub(crate) keepalive: Option<Keepalive>,
     pub(crate) idle_probe: Option<Duration>,
@@ -94,6 +96,7 @@ pub struct Config {
     pub(crate) fast_paths: bool,
     pub(crate) fast_handshake: bool,
     pub(crate) tcp: TcpMode,
+    pub(crate) pool: bool,
     pub(crate) max_burst_segments: u16,
     #[cfg(feature = "trace")]
     pub(crate) traces: Option<Traces>,
@@ -103,16 +106,18 @@ pub struct Config {
     pub(crate) security: Option<Arc<AssertUnwindSafe<Box<dyn Provider>>>>,
 }
 
+pub(crate) const DEFAULT_IDLE_PROBE: Duration = Duration::from_secs(15);
 pub(crate) const DEFAULT_SEND_BUFFER: usize = 1 << 20;
 
 impl Default for Config {
     fn default() -> Self {
         Config {
             connect_timeout: Duration::from_secs(20),
-            user_timeout: Some(Duration::from_mins(15)),
+            peer_timeout: None,
+            user_timeout: None,
             idle_timeout: None,
             keepalive: None,
-            idle_probe: Some(Duration::from_secs(15)),
+            idle_probe: Some(DEFAULT_IDLE_PROBE),
             unreachable_timeout: None,
             send_buffer: DEFAULT_SEND_BUFFER,
             send_buffer_max: 64 << 20,
@@ -129,6 +134,7 @@ impl Default for Config {
             fast_paths: true,
             fast_handshake: true,
             tcp: TcpMode::Off,
+            pool: false,
             max_burst_segments: BURST_SEGMENTS,
             #[cfg(feature = "trace")]
             traces: None,
@@ -157,9 +163,15 @@ impl Config {
             TIMEOUT,
         )?;
         check(
-            self.user_timeout.is_none_or(is_timeout),
+            self.peer_timeout.is_none_or(is_timeout),
+            "peer_timeout",
+            Value::Time(self.peer_timeout.unwrap_or_default()),
+            TIMEOUT,
+        )?;
+        check(
+            self.user_timeout().is_none_or(is_timeout),
             "user_timeout",
-            Value::Time(self.user_timeout.unwrap_or_default()),
+            Value::Time(self.user_timeout().unwrap_or_default()),
             TIMEOUT,
         )?;
         check(
@@ -266,20 +278,42 @@ impl Config {
         self.connect_timeout
     }
 
+    /// Sets how long the peer may be silent before an open connection fails with `TimedOut`, whether or
+    /// not this side is sending. This is the only setting that you need to bound the wait for a dead peer.
+    ///
+    /// A peer that is there is never silent for that long, even if its program does not read, because
+    /// this side probes it eight times in the second half of the time. The peer needs no setting. Those
+    /// probes take the place of [keep-alive](Config::with_keepalive).
+    ///
+    /// The default is `None`, with which a connection outlasts any outage while it has nothing to send.
+    /// The range is 1 ms to 365 days. Choose at least several RTTs.
+    #[must_use]
+    pub fn with_peer_timeout(mut self, timeout: Option<Duration>) -> Self {
+        self.peer_timeout = timeout;
+        self
+    }
+
+    /// See [`Config::with_peer_timeout`].
+    pub fn peer_timeout(&self) -> Option<Duration> {
+        self.peer_timeout
+    }
+
     /// Sets how long data may go unacknowledged before the connection fails with `TimedOut` (RFC
     /// 5482). `None` disables the timeout.
     ///
     /// It also limits how long a dropped stream waits for the peer to read. The default is 15
-    /// minutes, about as on Linux, and the range is 1 ms to 365 days.
+    /// minutes, about as on Linux, or a longer [peer timeout](Config::with_peer_timeout). The range is
+    /// 1 ms to 365 days.
     #[must_use]
     pub fn with_user_timeout(mut self, timeout: Option<Duration>) -> Self {
-        self.user_timeout = timeout;
+        self.user_timeout = Some(timeout);
         self
     }
 
     /// See [`Config::with_user_timeout`].
     pub fn user_timeout(&self) -> Option<Duration> {
-        self.user_timeout
+        let default = self.peer_timeout.max(Some(Duration::from_mins(15)));
+        self.user_timeout.unwrap_or(default)
     }
 
     /// Sets how long the peer may be silent before the connection fails with `TimedOut`.
@@ -347,7 +381,7 @@ impl Config {
     /// The default is 6 s, and the range is 1 ms to 365 days. Unless it is set, connections on
     /// loopback, RPC clients and heartbeats fail after four errors, about four RTTs. Other servers
     /// then also wait until the client has been silent for 20 s, or for a third more than the
-    /// interval of idle probes, because its NAT may have lost its table. Over TCP, the time applies
+    /// longer of both sides' intervals of idle probes, because its NAT may have lost its table. Over TCP, the time applies
     /// to refused connections, and its default is 30 s unless the peer sent a FIN.
     #[must_use]
     pub fn with_unreachable_timeout(mut self, timeout: Duration) -> Self {
@@ -391,6 +425,24 @@ impl Config {
     /// See [`Config::with_tcp`].
     pub fn tcp(&self) -> TcpMode {
         self.tcp
+    }
+
+    /// Declares that this server is one of several behind a balancer. Set it on each of them. The
+    /// default is `false`, and a client's value has no effect.
+    ///
+    /// The server tells its clients in the handshake. If another process then answers a stream of
+    /// `Stream::connect`, that stream searches for its server from new ports. It fails with
+    /// `ConnectionReset` if other servers answer and its own does not. Without this setting, an answer
+    /// from another process means that the server has restarted.
+    #[must_use]
+    pub fn with_pool(mut self, is_in_pool: bool) -> Self {
+        self.pool = is_in_pool;
+        self
+    }
+
+    /// See [`Config::with_pool`].
+    pub fn pool(&self) -> bool {
+        self.pool
     }
 
     /// Sets a fixed send buffer size in bytes, like `SO_SNDBUF`.

@@ -203,6 +203,12 @@ pub enum CloseReason {
         /// Probes sent.
         probes: u32,
     },
+    /// Nothing was received within the [peer timeout](crate::Config::with_peer_timeout).
+    #[error("the peer was silent for {after:?} (the peer timeout)")]
+    Silent {
+        /// The peer timeout.
+        after: Duration,
+    },
     /// Nothing was received within the negotiated idle timeout.
     #[error("the peer was silent for {after:?} (the idle timeout)")]
     Idle {
@@ -220,8 +226,12 @@ pub enum CloseReason {
     /// data. No further report can arrive.
     #[error("the connection closed before the peer reported reading all data")]
     Ended,
-    /// The peer has no state for the connection, usually because it restarted.
-    #[error("the peer has no record of this connection; it may have restarted")]
+    /// The peer has no state for the connection, usually because it restarted. A balancer may also have
+    /// chosen another server of a pool that is not [declared](crate::Config::with_pool).
+    #[error(
+        "the peer has no record of this connection; it may have restarted, or be behind a balancer \
+         without `Config::with_pool` or `--pool`"
+    )]
     Forgotten,
     /// The peer's host reported the port closed, usually because the process exited.
     #[error("the peer's host reports that its port is closed")]
@@ -275,6 +285,7 @@ impl CloseReason {
             | Self::Unconfirmed { .. }
             | Self::TimedOut { .. }
             | Self::KeepAlive { .. }
+            | Self::Silent { .. }
             | Self::Idle { .. } => TimedOut,
             Self::Reset(_) | Self::Forgotten | Self::Gone | Self::Protocol(_) => ConnectionReset,
             Self::ReadSideGone => BrokenPipe,

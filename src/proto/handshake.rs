@@ -32,7 +32,7 @@ use crate::error::{CloseReason, ResetCode, SecureError};
 use crate::keys::Keys;
 use crate::limits::DATAGRAM_MIN;
 use crate::time::Timer;
-use crate::wire::{Batch, Body, Opening, Options, Packet, VERSION};
+use crate::wire::{Batch, Body, Opening, Options, Packet, Transport, VERSION};
 
 /// After the SYNACK, another packet from the peer must arrive within this time.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -355,7 +355,13 @@ impl Handshake {
     /// Handles the timer `Syn` or `Connect`.
     pub(crate) fn on_timeout(&mut self, timer: Timer, cx: &mut Context<'_>) {
         match (timer, &mut self.stage, &mut self.tls) {
-            (Timer::Syn, Stage::SynSent(syn), _) => syn.on_timeout(),
+            (Timer::Syn, Stage::SynSent(syn), _) => {
+                syn.on_timeout();
+                // In a simultaneous open, the peer sends to this port.
+                if self.rendezvous.is_none() {
+                    cx.actions.push(Action::Unanswered);
+                }
+            }
             (Timer::Syn, _, Some(tls)) => tls.retransmit(cx),
             (Timer::Connect, Stage::SynSent(syn), _) => {
                 cx.actions.push(Action::GiveUp(syn.timeout_error(cx.now)));
@@ -393,9 +399,14 @@ impl Handshake {
     }
 
     /// Adds a SYN that tests another route to an empty batch.
-    pub(crate) fn build_trial_syn(&mut self, batch: &mut Batch, cx: &Context<'_>) -> Option<()> {
+    pub(crate) fn build_trial_syn(
+        &mut self,
+        transport: Transport,
+        batch: &mut Batch,
+        cx: &Context<'_>,
+    ) -> Option<()> {
         match &mut self.stage {
-            Stage::SynSent(syn) => syn.build_trial(&self.local, batch, cx),
+            Stage::SynSent(syn) => syn.build_trial(transport, &self.local, batch, cx),
             _ => None,
         }
     }

@@ -101,7 +101,7 @@ impl Reach {
         keepalive: Option<Keepalive>,
         timers: &mut Timers,
     ) {
-        self.failure.timeouts.keepalive = keepalive;
+        self.failure.timeouts.set_keepalive(keepalive);
         timers.stop(Timer::KeepAlive);
         (self.failure.timeouts).arm_idle(now, self.progress.heard_at, timers);
     }
@@ -153,11 +153,10 @@ impl Reach {
 
     /// Returns false if only this connection can find out what has happened. That is so on a TCP
     /// connection of its own, and while it checks a report that the peer is gone or searches.
-    /// It is also false if the user timeout leaves little time to fail over.
+    /// It is also false if the user or peer timeout leaves little time to fail over.
     pub(crate) fn may_leave_probing_to_others(&self, is: &Situation) -> bool {
-        let has_time = self
-            .user_timeout()
-            .is_none_or(|it| it > routes::step(is) * 4);
+        let timeouts = [self.user_timeout(), self.failure.timeouts.peer_timeout()];
+        let has_time = (timeouts.into_iter().flatten()).all(|it| it > routes::step(is) * 4);
         let is_checking = self.failure.is_suspicious() || self.routing.has_search_turn();
         has_time && !self.routing.is_over_tcp() && !is_checking
     }
@@ -500,7 +499,7 @@ impl Reach {
     fn on_refused(&mut self, absence: Absence, cx: &mut Context<'_>) {
         match &mut self.routing.routes {
             Some(routes) if routes.in_use() != Carrier::Socket => {}
-            Some(routes) if cx.is.stage == Stage::SynSent => {
+            Some(routes) if cx.is.stage == Stage::SynSent && routes.candidate_link().is_some() => {
                 if self.failure.defer_refusal(absence, cx.is.now) {
                     routes.suspect(&cx.is).restart_fallback(cx.is.now);
                 }
@@ -543,7 +542,7 @@ impl Reach {
             peer_may_fall_back: cx.is.peer_has_tcp && self.routing.has_carrier(Carrier::Accepted),
             has_moved: self.routing.path.has_just_changed(cx.is.now),
             heard_at: self.progress.heard_at,
-            is_searching: self.routing.is_displaced(),
+            is_searching: self.routing.is_searching(),
         };
         // The closed port of a trial says nothing about the peer's other connections.
         let may_be_trial = excuses.has_moved && absence == Absence::PortClosed;
@@ -551,6 +550,9 @@ impl Reach {
             self.failure.unshared = Some(absence);
         }
         let counts = self.failure.on_report(absence, source, excuses, cx);
+        if counts && absence == Absence::PortClosed && matches!(source, Source::Own(_)) {
+            self.routing.on_port_closed(&cx.is);
+        }
         let tries_tcp = counts && excuses.may_fall_back && absence == Absence::PortClosed;
         if let Some(routes) = self.routing.routes.as_mut().filter(|_| tries_tcp) {
             routes.suspect(&cx.is).advance_fallback(cx.is.now);

@@ -44,16 +44,28 @@ impl Sim {
         self.network.add_balancer(servers, Choice::Hash(rng))
     }
 
-    /// Makes the balancer at this address forget its flows, and choose among `servers` from now on.
+    /// Makes the balancer at this address choose among `servers` for new flows. It keeps the flows that
+    /// it has, as during a drain.
+    ///
+    /// # Panics
+    /// If there is no such balancer, or `servers` is empty.
+    pub fn set_balancer_pool(&mut self, address: SocketAddr, servers: &[HostId]) {
+        self.balancer(address).servers = self.pool(servers);
+    }
+
+    /// Like [`Sim::set_balancer_pool`], but the balancer also forgets its flows.
     ///
     /// # Panics
     /// If there is no such balancer, or `servers` is empty.
     pub fn reset_balancer(&mut self, address: SocketAddr, servers: &[HostId]) {
-        let servers = self.pool(servers);
-        let mut all = self.network.balancers.iter_mut();
-        let balancer = all.find(|it| it.address == address).expect("a balancer");
-        balancer.servers = servers;
+        self.set_balancer_pool(address, servers);
+        let balancer = self.balancer(address);
         (balancer.forgotten).extend(std::mem::take(&mut balancer.flows));
+    }
+
+    fn balancer(&mut self, address: SocketAddr) -> &mut Balancer {
+        let mut all = self.network.balancers.iter_mut();
+        all.find(|it| it.address == address).expect("a balancer")
     }
 
     fn pool(&self, servers: &[HostId]) -> Vec<SocketAddr> {

@@ -10,7 +10,7 @@ pool() {
     socat TCP-LISTEN:7000,bind=127.0.0.1,fork,backlog=64 PIPE &
     await_port 7000
     for port in $(seq 4001 $((4000 + $1))); do
-        "$aqueduct" tunnel serve "$server:$port" --to 127.0.0.1:7000 --drain 0s $server_keys &
+        "$aqueduct" tunnel serve "$server:$port" --to 127.0.0.1:7000 --drain 0s --pool $server_keys &
         until ss -Hlun "sport = $port" | grep -q .; do sleep 0.05; done
         upstreams+="server $server:$port; "
     done

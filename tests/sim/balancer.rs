@@ -1,6 +1,7 @@
 //! Streams that must find their server again behind a balancer, and servers that are really gone.
 
 mod bounds;
+mod connects;
 mod gone;
 
 use std::net::SocketAddr;
@@ -57,7 +58,7 @@ impl Pool {
                 server,
                 Link::new().delay(RTT / 2).loss(Loss::random(loss)),
             );
-            sim.listen(server, config.clone(), Echo::default);
+            sim.listen(server, config.clone().with_pool(true), Echo::default);
             server
         }));
         Pool {
@@ -67,6 +68,20 @@ impl Pool {
             servers,
             config: config.clone(),
         }
+    }
+
+    /// Creates servers that do not declare their pool.
+    fn undeclared(seed: u64, servers: usize, config: &Config) -> Self {
+        let mut pool = Pool::with(seed, servers, config, 0.0, Sim::add_balancer);
+        for server in &pool.servers {
+            pool.sim.listen(*server, config.clone(), Echo::default);
+        }
+        pool
+    }
+
+    /// Drops all that is sent to a server, and sends no ICMP error, as nginx does for a dead one.
+    fn silence(&mut self, server: HostId) {
+        self.sim.partition(self.client, server);
     }
 
     /// Opens streams, and lets each make a few requests.
@@ -317,7 +332,9 @@ fn download_and_upload_survive_each_event() {
                 pool.sim
                     .link(pool.client, server, link.clone().queue_bytes(20_000));
                 pool.sim
-                    .listen(server, config.clone(), move || Transfer::send(down));
+                    .listen(server, config.clone().with_pool(true), move || {
+                        Transfer::send(down)
+                    });
             }
             let key = (pool.sim).connect_to(
                 pool.client,
@@ -394,6 +411,63 @@ fn search_passes_dead_servers_that_the_balancer_still_chooses() {
         }
         pool.apply(Event::LostTable);
         pool.expect_answers(&keys, secs(2));
+    }
+}
+
+/// The new flow leads to the dead server in one case of three, and its host reports that.
+#[test]
+fn moved_stream_finds_its_server_beside_a_dead_one() {
+    for (seed, config) in seeds(1, tier(40, 2_000)).zip(modes().iter().cycle()) {
+        let mut pool = Pool::new(seed, 3, config);
+        let keys = pool.connect(1);
+        let own = pool.server_of(keys[0]);
+        let dead = *pool.servers.iter().find(|it| **it != own).expect("another");
+        pool.sim.limit_icmp(dead, secs(1));
+        pool.sim.kill(dead);
+        for event in Event::ALL {
+            pool.apply(event);
+            pool.expect_answers(&keys, secs(40));
+        }
+    }
+}
+
+/// No new port reaches such a server, so only the old flow can answer after an outage.
+#[test]
+fn stream_to_a_draining_server_outlasts_an_outage() {
+    for (seed, config) in seeds(1, tier(2, 40)).zip(modes().iter().cycle()) {
+        for outage in (0..20).map(|it| ms(900 + 370 * it)) {
+            let mut pool = Pool::new(seed, 3, config);
+            let keys = pool.connect(1);
+            let (own, all) = (pool.server_of(keys[0]), pool.servers.clone());
+            pool.servers.retain(|it| *it != own);
+            pool.sim.set_balancer_pool(pool.address, &pool.servers);
+            all.iter().for_each(|it| pool.silence(*it));
+            pool.send(&keys);
+            pool.sim.run_for(outage);
+            all.iter().for_each(|it| pool.sim.heal(pool.client, *it));
+            pool.expect_answers(&keys, secs(5));
+        }
+    }
+}
+
+/// The other servers have answered once, before the whole path went silent.
+#[test]
+fn outage_during_the_search_of_a_silent_flow_does_not_end_the_stream() {
+    for (seed, config) in seeds(1, tier(2, 40)).zip(modes().iter().cycle()) {
+        let mut pool = Pool::new(seed, 8, config);
+        let keys = pool.connect(1);
+        pool.silence(pool.server_of(keys[0]));
+        pool.send(&keys);
+        assert!(pool.sim.run_until(secs(20), |sim| sim.trials(keys[0]) > 24));
+        pool.servers
+            .clone()
+            .into_iter()
+            .for_each(|it| pool.silence(it));
+        pool.sim.run_for(secs(120));
+        for server in &pool.servers {
+            pool.sim.heal(pool.client, *server);
+        }
+        pool.expect_answers(&keys, secs(10));
     }
 }
 

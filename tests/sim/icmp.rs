@@ -161,6 +161,33 @@ fn server_waits_for_an_idle_client_whose_nat_has_lost_its_table() {
 }
 
 #[test]
+fn server_waits_for_a_client_that_alone_has_a_longer_idle_probe() {
+    let modes = [aqueduct::Config::new(), crate::sim::never_worse::secure()];
+    for (config, interval) in modes.iter().flat_map(|it| [(it, 60), (it, 1_000)]) {
+        let mut pair = Pair::new(5, Link::new().delay(ms(10)));
+        let app = || Transfer::sink().ending(Ending::Stay);
+        pair.sim.listen(pair.server, config.clone(), app);
+        let config = config.clone().with_idle_probe(Some(secs(interval)));
+        let client = pair.sim.connect(pair.client, pair.server, config, app());
+        pair.sim.run_for(secs(5));
+        let (old, nat) = (pair.sim.address(pair.client), pair.sim.add_host("nat"));
+        pair.sim.link(pair.server, nat, Link::new().delay(ms(10)));
+        pair.sim.kill(nat);
+        pair.sim.rebind(pair.client);
+        pair.sim.rebind_to(nat, old);
+        pair.sim.run_for(secs(interval * 2));
+        let server = pair.peer(client);
+        assert_eq!(pair.sim.with(server, |io| io.write(b"news")), Some(Ok(4)));
+        pair.sim.run_for(secs(1));
+        assert_eq!(pair.sim.report(client).read, 4, "{interval} s");
+
+        pair.sim.kill(pair.client);
+        pair.sim.run_for(secs(interval * 3 / 2));
+        assert_eq!(pair.sim.report(server).failure, Some(CloseReason::Gone));
+    }
+}
+
+#[test]
 fn server_notices_a_killed_client_within_23_s_of_its_last_packet() {
     for writes in [false, true] {
         let (mut pair, [_, server]) = subscribed(ms(100));

@@ -28,6 +28,7 @@ mod never_worse;
 mod overload;
 mod partition;
 mod path_mtu;
+mod peer_timeout;
 mod peers;
 mod random;
 mod reassembly;

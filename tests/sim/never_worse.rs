@@ -134,7 +134,7 @@ impl Scenario {
 
     /// Returns the time from the end of the fault until the stream has resumed.
     fn run(&self, config: &Config, client: Client) -> Duration {
-        let (mut pair, key) = self.connect(config, client);
+        let (mut pair, other, key) = self.connect(config, client);
         pair.sim.run_for(self.begins);
         // The amount exceeds what can be in flight, so the sender must be making progress again.
         let wanted = match self.traffic {
@@ -149,7 +149,7 @@ impl Scenario {
             }
         };
         let goal = pair.sim.bytes_delivered() + wanted;
-        self.disturb(&mut pair);
+        self.disturb(&mut pair, other);
         let (ended, sim) = (pair.sim.now(), &mut pair.sim);
         sim.run_until(RESUME_MAX, |sim| {
             sim.bytes_delivered() >= goal || sim.is_closed(key)
@@ -161,7 +161,7 @@ impl Scenario {
         took
     }
 
-    fn connect(&self, config: &Config, client: Client) -> (Pair, ConnectionKey) {
+    fn connect(&self, config: &Config, client: Client) -> (Pair, HostId, ConnectionKey) {
         let link = Link::new()
             .delay(self.rtt / 2)
             .loss(Loss::random(self.loss));
@@ -176,7 +176,7 @@ impl Scenario {
         });
         let mut servers = [pair.server, other];
         for server in servers {
-            self.listen(sim, server, config.clone());
+            self.listen(sim, server, config.clone().with_pool(self.has_balancer));
             if self.is_udp_blocked {
                 sim.filter(host, server, |_| Fate::Drop);
             }
@@ -203,7 +203,7 @@ impl Scenario {
             sim.enable_outage_probes(key);
             sim.set_tcp_fault(host, TcpFault::StallNew);
         }
-        (pair, key)
+        (pair, other, key)
     }
 
     fn listen(&self, sim: &mut Sim, host: HostId, config: Config) {
@@ -216,20 +216,19 @@ impl Scenario {
         }
     }
 
-    fn disturb(
-        &self,
-        Pair {
-            sim,
-            client,
-            server,
-        }: &mut Pair,
-    ) {
-        let links = [(*client, *server), (*server, *client)];
-        for ((from, to), _) in links.into_iter().zip(self.directions).filter(|it| it.1) {
-            self.fault.begin(sim, (from, to), self.lasts);
+    /// A server of a pool that alone is silent for 8 s counts as dead, so a long fault hits the `other` too.
+    fn disturb(&self, pair: &mut Pair, other: HostId) {
+        let (sim, client) = (&mut pair.sim, pair.client);
+        let hits_both = self.has_balancer && self.lasts > secs(6);
+        let servers = &[pair.server, other][..1 + usize::from(hits_both)];
+        for &server in servers {
+            let links = [(client, server), (server, client)];
+            for (link, _) in links.into_iter().zip(self.directions).filter(|it| it.1) {
+                self.fault.begin(sim, link, self.lasts);
+            }
         }
         sim.run_for(self.lasts);
-        sim.heal(*client, *server);
+        servers.iter().for_each(|it| sim.heal(client, *it));
     }
 }
 

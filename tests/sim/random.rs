@@ -211,7 +211,9 @@ fn listen(
     sim.listen(server, config, move || {
         let (mut app, mut uploads) = (app.clone(), uploads.clone());
         move |io: &mut Io<'_>| match &mut uploads {
-            Some((from, reader)) if *from == io.connection().remote() => reader.on_wake(io),
+            Some((from, reader)) if from.ip() == io.connection().remote().ip() => {
+                reader.on_wake(io)
+            }
             _ => app.on_wake(io),
         }
     });

@@ -7,10 +7,9 @@ use aqueduct::sim::apps::{Ending, Transfer};
 
 use crate::sim::{Pair, ms, secs};
 
-/// A restarted peer answers the next packet with UNKNOWN, and one round of trials shows that
-/// there is no other server.
+/// A restarted peer answers the next packet with UNKNOWN.
 #[test]
-fn restarted_peer_is_detected_in_two_rtts() {
+fn restarted_peer_is_detected_in_one_rtt() {
     let mut pair = Pair::new(1, Link::new().delay(ms(20)));
     pair.listen(|| Transfer::sink().ending(Ending::Stay));
     let config = Config::default().with_idle_probe(None);
@@ -26,7 +25,7 @@ fn restarted_peer_is_detected_in_two_rtts() {
             .run_until(secs(5), |sim| sim.report(key).failure.is_some())
     );
     assert_eq!(pair.sim.report(key).failure, Some(CloseReason::Forgotten));
-    assert_eq!(pair.sim.now() - begin, ms(80));
+    assert_eq!(pair.sim.now() - begin, ms(40));
 }
 
 /// One or both hosts restart in mid-transfer. The old connections close, and a new one works.

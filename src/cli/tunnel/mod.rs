@@ -34,6 +34,7 @@ use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};
 use crate::metrics::Metrics;
+use crate::pool::Pool;
 use crate::tcp::{ClientTcp, ServerTcp};
 
 #[derive(clap::Subcommand)]
@@ -118,6 +119,8 @@ pub(crate) struct ServeOptions {
     metrics: Metrics,
     #[command(flatten)]
     tcp: ServerTcp,
+    #[command(flatten)]
+    pool: Pool,
     #[command(flatten)]
     keys: ServerKeys,
 }

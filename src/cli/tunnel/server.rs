@@ -31,7 +31,7 @@ pub(super) async fn run(flags: ServeOptions, metrics: Serving) -> Result<(), Err
     let ServeOptions { options, keys, .. } = flags;
     service::start_log()?;
     let (config, clients) = keys.load(|line| log(line))?;
-    let config = options.server_config(flags.tcp.apply(config));
+    let config = options.server_config(flags.pool.apply(flags.tcp.apply(config)));
     let mut stop = Stop::install()?;
     let targets = named::targets(flags.to)?;
     let services = Arc::new(Services {

@@ -180,7 +180,10 @@ impl SharedConnection {
     /// Returns the address from which the connection was opened, over either transport.
     pub(crate) fn local_addr(&self) -> SocketAddr {
         let of_link = || self.inspect(|state| state.connection().first_link_addr());
-        self.has_tcp.then(of_link).flatten().unwrap_or(self.local)
+        let of_link = self.has_tcp.then(of_link).flatten();
+        of_link
+            .or_else(|| self.udp.opened_from())
+            .unwrap_or(self.local)
     }
 
     /// Returns the socket that the connection uses.

@@ -103,7 +103,7 @@ impl Connection {
         self.reach.routing.is_spare_due()
     }
 
-    /// Opens or closes the spare socket if that is due. If a PROBE is due there, it fills the empty
+    /// Opens or closes the spare socket if that is due. If a PROBE or SYN is due there, it fills the empty
     /// batch. The caller must pass that to [`Connection::seal`], and send it on the spare socket.
     pub(crate) fn poll_trial(
         &mut self,
@@ -115,10 +115,15 @@ impl Connection {
             return None;
         }
         let to = self.with_reach(now, |reach, cx| reach.poll_spare(carriers, cx))?;
-        self.recovery.begin_batch(now);
-        self.reach.on_trial_sent(self.recovery.next_number());
-        self.build_bare_probe(now, batch)?;
-        batch.set_wants_seal(self.is_secure());
+        if self.handshake_is(Handshake::is_syn_sent) {
+            self.with_handshake(now, |it, cx| it.build_trial_syn(Transport::Udp, batch, cx))??;
+            batch.set_wants_seal(false);
+        } else {
+            self.recovery.begin_batch(now);
+            self.reach.on_trial_sent(self.recovery.next_number());
+            self.build_bare_probe(now, batch)?;
+            batch.set_wants_seal(self.is_secure());
+        }
         self.trace_sent(now, true, batch, 0);
         Some(Transmit {
             to,

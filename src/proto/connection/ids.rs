@@ -3,6 +3,7 @@
 //! Invariant: nothing here changes once the handshake has ended.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,8 @@ struct Peer {
     cid: ConnectionId,
     has_tcp: bool,
     counts_marks: bool,
+    is_in_pool: bool,
+    idle_probe_seconds: u16,
 }
 
 impl Ids {
@@ -46,6 +49,8 @@ impl Ids {
             cid: peer.cid,
             has_tcp: peer.has(Options::TCP),
             counts_marks: peer.has(Options::ECN_FEEDBACK),
+            is_in_pool: peer.has(Options::POOL),
+            idle_probe_seconds: peer.features.map_or(0, Options::idle_probe_seconds),
         });
     }
 
@@ -80,6 +85,15 @@ impl Ids {
 
     pub(super) fn peer_has_tcp(&self) -> Option<bool> {
         self.peer.map(|it| it.has_tcp)
+    }
+
+    pub(super) fn is_peer_in_pool(&self) -> bool {
+        self.peer.is_some_and(|it| it.is_in_pool)
+    }
+
+    /// Returns the interval of the peer's idle probes, or zero if it has not told it.
+    pub(super) fn peer_idle_probe(&self) -> Duration {
+        Duration::from_secs(self.peer.map_or(0, |it| it.idle_probe_seconds.into()))
     }
 
     /// Returns whether both sides report ECN counts in their ACK blocks.

@@ -96,6 +96,9 @@ impl Connection {
             // The peer repeats its SYNACK, so it may lack this side's response.
             return self.acks.schedule_now();
         }
+        if !self.reach.routing.may_open_on(ingress.via) {
+            return;
+        }
         let answer = self.with_handshake(now, |it, cx| it.on_packet(packet, len, cx));
         let Some(answer) = answer.flatten() else {
             return;

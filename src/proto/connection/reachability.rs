@@ -47,6 +47,8 @@ impl Connection {
             peer_has_tcp: self.ids.peer_has_tcp().unwrap_or_else(|| {
                 self.handshake_is(|it| it.tls_peer().is_some_and(|it| it.has(Options::TCP)))
             }),
+            is_peer_in_pool: self.ids.is_peer_in_pool(),
+            peer_idle_probe: self.ids.peer_idle_probe(),
             peer_answered_at,
             peer_missed_at,
             pto: self.recovery.pto(),

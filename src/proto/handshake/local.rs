@@ -1,7 +1,7 @@
 //! What this side announces in its SYN or SYNACK.
 
 use super::{Context, Parameters};
-use crate::config::{Config, TcpMode};
+use crate::config::{Config, DEFAULT_IDLE_PROBE, TcpMode};
 use crate::limits::{DEFAULT_ACK_DELAY, SYN_BYTES};
 use crate::wire::{Batch, ConnectionId, Kind, Opening, Options, PacketBuilder, PacketNumber};
 
@@ -63,11 +63,15 @@ impl Local {
 /// Returns the options that an endpoint with this configuration announces.
 pub(crate) fn announced_options(config: &Config, incarnation: u64) -> Options<'static> {
     let has_tcp = config.tcp() != TcpMode::Off;
+    let long_probe = config.idle_probe().filter(|it| *it > DEFAULT_IDLE_PROBE);
+    let features = Options::features(config.is_secure(), config.fec(), has_tcp)
+        | if config.pool() { Options::POOL } else { 0 }
+        | long_probe.map_or(0, Options::idle_probe_bits);
     Options {
         max_ack_delay: Some(config.max_ack_delay()),
         idle_timeout: config.idle_timeout(),
         dgram_max: Some(config.datagram_max()).filter(|max| *max > 0),
-        features: Some(Options::features(config.is_secure(), config.fec(), has_tcp)),
+        features: Some(features),
         incarnation: Some(incarnation),
         ..Options::default()
     }

@@ -15,7 +15,7 @@ use crate::backoff::Backoff;
 use crate::error::CloseReason;
 use crate::limits::{DATAGRAM_MIN, SYN_BYTES};
 use crate::time::{Time, Timer};
-use crate::wire::{Batch, Kind, Options, PacketBuilder, TruncatedNumber};
+use crate::wire::{Batch, Kind, Options, PacketBuilder, Transport, TruncatedNumber};
 
 /// The timeout of the first SYN. It is shorter than the 1 s of RFC 6298 s2.1, because a needless
 /// retransmission is cheap: the server stores no state, and the client does not reduce its window.
@@ -151,15 +151,17 @@ impl SynSent {
         self.build(clock, hello, local, batch, cx)
     }
 
-    /// Builds a SYN for another route, and leaves the retransmission timer alone. Only the first has
-    /// the ClientHello, because TCP retransmits it.
+    /// Builds a SYN for another route, and leaves the retransmission timer alone. Only the first over TCP
+    /// has the ClientHello, because TCP retransmits it. Over UDP, a second server would sign in vain.
     pub(super) fn build_trial(
         &mut self,
+        transport: Transport,
         local: &Local,
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Option<()> {
-        let is_first = !std::mem::replace(&mut self.has_sent_trial, true);
+        let is_first =
+            transport == Transport::Tcp && !std::mem::replace(&mut self.has_sent_trial, true);
         let hello = is_first.then(|| self.client_hello(local, cx)).flatten();
         let clock = self.stamp(cx.now, Proof::Route);
         self.build(clock, hello, local, batch, cx)

@@ -45,14 +45,6 @@ pub(crate) struct Unknown {
     pub sent_at: Option<Time>,
 }
 
-impl Unknown {
-    /// Returns whether it names a process other than the peer. Without names, a search could not tell
-    /// a pool from a restart.
-    pub(super) fn names_another(&self) -> bool {
-        !self.is_from_peer && self.incarnation != 0
-    }
-}
-
 /// A read-only view of the connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Situation {
@@ -61,6 +53,10 @@ pub(crate) struct Situation {
     pub is_secure: bool,
     pub is_loopback: bool,
     pub peer_has_tcp: bool,
+    /// The peer has declared that it is one of several servers behind a balancer.
+    pub is_peer_in_pool: bool,
+    /// The interval of the peer's idle probes, or zero if it has not told it.
+    pub peer_idle_probe: Duration,
     /// The send time of the newest packet that the peer's process has acknowledged on any connection.
     pub peer_answered_at: Time,
     /// When a search last missed that process, unless it has answered since.
@@ -91,6 +87,11 @@ pub(crate) struct Situation {
 impl Situation {
     pub(super) fn is_open(&self) -> bool {
         matches!(self.stage, Stage::Confirming | Stage::Confirmed)
+    }
+
+    /// From its SYNACK until the handshake is confirmed, a server accepts only the UDP address in its cookie.
+    pub(super) fn may_change_port(&self) -> bool {
+        matches!(self.stage, Stage::SynSent | Stage::Confirmed)
     }
 }
 

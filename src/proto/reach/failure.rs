@@ -2,11 +2,11 @@
 //!
 //! | Evidence | Other possible cause | Must persist for |
 //! |---|---|---|
-//! | UNKNOWN | A balancer; in secure mode, a forgery | A client's search; in secure mode, four probes |
-//! | ICMP port unreachable | A firewall's reload | The unreachable timeout |
+//! | UNKNOWN | In a pool, another server; in secure mode, a forgery | In a pool, a client's search; in secure mode, four probes |
+//! | ICMP port unreachable | A firewall's reload; in a pool, another server | The unreachable timeout, and a client's search |
 //! | A FIN on the link, and no new link | A restart | The unreachable timeout |
 //! | Only resets of links | A firewall | 30 s, or a chosen unreachable timeout |
-//! | Silence | Anything | The user, idle or keep-alive timeout |
+//! | Silence | Anything | The peer, user, idle or keep-alive timeout |
 //!
 //! A NAT that has lost its table rejects a server's packets until the client sends one. So unless the
 //! application has chosen a time, a server also waits until the client has missed an idle probe.
@@ -95,8 +95,6 @@ struct Record {
     suspicion: Option<Suspicion>,
     /// What the suspicions that have lapsed leave to the next.
     sparse: Option<Sparse>,
-    /// Another connection to the peer has had an UNKNOWN that no search excuses.
-    is_other_forgotten: bool,
     /// The latest routing error, which replaces `TimedOut` if the user timeout expires.
     soft_error: Option<Unreachable>,
     /// The error of another connect to the same address.
@@ -127,7 +125,7 @@ enum TcpPort {
 impl Failure {
     pub(super) fn new(config: &Config) -> Self {
         Failure {
-            timeouts: Timeouts::new(config.user_timeout(), config.keepalive()),
+            timeouts: Timeouts::new(config),
             fails_fast: false,
             is_client: false,
             unshared: None,
@@ -226,12 +224,6 @@ impl Failure {
         suspicion.is_some_and(Suspicion::is_confirmed)
     }
 
-    /// Returns whether another connection has found the peer gone, and this one has probed in vain
-    /// until its suspicion lapsed.
-    pub(super) fn is_forgotten_elsewhere(&self) -> bool {
-        (self.record.as_ref()).is_some_and(|it| it.is_other_forgotten && it.suspicion.is_none())
-    }
-
     /// Handles an ICMP error or an UNKNOWN packet that needs confirmation. Returns whether it counts.
     pub(super) fn on_report(
         &mut self,
@@ -245,13 +237,11 @@ impl Failure {
             return false;
         }
         let limit = match absence {
-            Absence::PortClosed => self.icmp_limit(excuses, &cx.is),
             _ if absence == Absence::Displaced || excuses.is_searching => None,
+            Absence::PortClosed => self.icmp_limit(excuses, &cx.is),
             _ => Some(self.limit(Evidence::Unknown, &cx.is)),
         };
         let record = self.record();
-        record.is_other_forgotten |=
-            absence == Absence::Forgotten && matches!(source, Source::Shared { .. });
         let new = Suspicion::new(cx.is.now, record.sparse);
         let suspicion = record.suspicion.get_or_insert(new);
         if suspicion.count(source, limit, cx) {
@@ -277,16 +267,14 @@ impl Failure {
         };
         Some(match excuses.peer_may_fall_back {
             true if is.is_loopback || is.is_timeout_chosen => limit.max(IDLE_CLIENT_MIN),
-            true => limit.max(IDLE_CLIENT_DEFAULT),
+            true => limit.max(idle_client_wait(is)),
             false => limit,
         })
     }
 
-    /// The client's interval is unknown, so this assumes the default, or the server's if it is longer.
     fn awaits_idle_client(&self, heard_at: Time, is: &Situation) -> bool {
-        let wait = IDLE_CLIENT_DEFAULT.max(is.idle_probe.unwrap_or_default() / 3 * 4);
         let is_exempt = self.is_client || self.fails_fast || is.is_loopback || is.is_timeout_chosen;
-        !is_exempt && is.now < heard_at + wait
+        !is_exempt && is.now < heard_at + idle_client_wait(is)
     }
 
     /// Handles the timer of a suspicion. Returns true if a probe is due.
@@ -419,10 +407,17 @@ impl Failure {
         if evidence == Evidence::Resets && !limit.is_zero() && !is.is_loopback {
             // A middlebox may have reset only this end. An idle client then notices nothing until
             // its next probe, so wait for that too.
-            limit = limit.saturating_add(IDLE_CLIENT_DEFAULT);
+            limit = limit.saturating_add(idle_client_wait(is));
         }
         Some((Absence::PortClosed, since + limit.max(SWITCH_MIN)))
     }
+}
+
+/// Returns how long a server waits for an idle client's next probe. A client of 0.4.0 does not tell its
+/// interval, but may have the server's.
+fn idle_client_wait(is: &Situation) -> Duration {
+    let interval = is.peer_idle_probe.max(is.idle_probe.unwrap_or_default());
+    IDLE_CLIENT_DEFAULT.max(interval / 3 * 4)
 }
 
 /// Returns false if the peer's end would go unnoticed over UDP too, until the next write.

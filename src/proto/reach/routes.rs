@@ -12,10 +12,11 @@
 //! | The host's route changes | A round at once |
 //! | An ICMP error, a stall, or the end of a link | A link at once |
 //! | An outage within 30 s of a move to a new port | A link after half a step |
-//! | The first SYN is unanswered | A link after 250 ms |
+//! | An ICMP error in a pool | A new port at once |
+//! | The first SYN is unanswered | A link after 250 ms, and new ports at the usual times |
 //! | A SYN gets an ICMP error | A link at once, for at most 2 s |
 //! | An open link is silent | A second link after 8 s |
-//! | UNKNOWN from another process | A `search`, which takes the place of the trials over UDP |
+//! | UNKNOWN from another process in a pool | A `search`, which takes the place of the trials over UDP |
 //!
 //! Invariant: a candidate carries only probes, and the carrier in use stays open and is read, until
 //! the peer has answered on the candidate.
@@ -227,8 +228,11 @@ impl Routes {
     }
 
     fn may_probe(&self, is: &Situation) -> bool {
-        // Until the handshake is confirmed, a server accepts only the UDP address in its cookie.
         self.has_failover && is.stage == Stage::Confirmed
+    }
+
+    fn may_try_port(&self, is: &Situation) -> bool {
+        self.has_failover && is.may_change_port() && !self.is_tcp_only()
     }
 
     fn may_fall_back(&self, is: &Situation) -> bool {
@@ -265,7 +269,7 @@ impl Routes {
     pub(super) fn on_unanswered(&mut self, is: &Situation) {
         self.slots[self.in_use].wants_probe |=
             self.suspect(is).on_timeout(is.now) && self.may_probe(is);
-        self.is_spare_due |= self.may_probe(is) && !self.is_tcp_only();
+        self.is_spare_due |= self.may_try_port(is);
         if let Some(link) = self.candidate_link() {
             self.slots[Carrier::Link(link)].repeat_probe(is.now);
         }
@@ -337,7 +341,7 @@ impl Routes {
         if self.search.as_ref().is_some_and(|it| it.remote() != remote) {
             self.end_search();
         }
-        let may_search = self.may_probe(is) && !self.is_tcp_only() && unknown.names_another();
+        let may_search = self.may_try_port(is) && is_from_pool(unknown, is);
         if self.search.is_none() && may_search && !self.suspect(is).is_missed {
             self.search = Some(Box::new(Search::new(remote, unknown, is)));
         }
@@ -352,14 +356,13 @@ impl Routes {
         &mut self,
         remote: SocketAddr,
         unknown: Unknown,
-        may_search: bool,
         is: &Situation,
     ) {
         let is_valid = unknown.is_outstanding && self.slots[Carrier::Spare].is_on_trial();
         let is_due = (self.outage.as_ref()).is_some_and(|it| it.earliest_search <= is.now);
         match &mut self.search {
             Some(search) => search.on_answer(unknown),
-            None if may_search && is_valid && is_due && unknown.names_another() => {
+            None if is_valid && is_due && is_from_pool(unknown, is) => {
                 self.search = Some(Box::new(Search::new(remote, unknown, is)));
             }
             None => return,
@@ -417,7 +420,7 @@ impl Routes {
         let Some(outage) = &self.outage else {
             return slots.chain([self.check_at(activity, is)]).flatten().min();
         };
-        let may_try = self.may_probe(is) && !self.is_tcp_only() && !self.is_spare_due;
+        let may_try = self.may_try_port(is) && !self.is_spare_due;
         let times = [
             self.restart_at(is),
             match &self.search {
@@ -461,7 +464,7 @@ impl Routes {
 
     /// Starts the trials and requests the probes that are due.
     pub(super) fn on_timeout(&mut self, health: Health, is: &Situation) {
-        self.is_spare_due |= self.may_probe(is) && self.is_in_outage() && !self.is_tcp_only();
+        self.is_spare_due |= self.may_try_port(is) && self.is_in_outage();
         if self.restart_at(is).is_some_and(|at| at <= is.now) {
             self.slots[self.in_use].wants_probe = true;
             self.on_unanswered(is);
@@ -515,8 +518,9 @@ impl Routes {
         let slot = &mut self.slots[carrier];
         if slot.take_due_probe(is.now) {
             slot.wants_probe |= is_needed;
-            // A connect has no probe timeout, and a server with a full backlog ignores its SYN.
-            if is.stage == Stage::SynSent {
+            // A connect has no probe timeout, and a server with a full backlog ignores its SYN. Over
+            // UDP, the socket in use repeats that.
+            if is.stage == Stage::SynSent && carrier != Carrier::Spare {
                 slot.repeat_probe(is.now + schedule::step(is));
             }
         }
@@ -546,8 +550,17 @@ impl Routes {
             self.is_spare_due = search.select_port(carriers, is);
             return self.is_spare_due.then(|| search.remote());
         }
-        let outage = self.outage.as_mut().filter(|_| is.is_open())?;
-        if let Some(trial) = outage.open_due_trial(is.now, carriers) {
+        let count_max = match is.stage {
+            // Each further address of the peer has a connect of its own.
+            Stage::SynSent => 1,
+            Stage::Confirming | Stage::Confirmed => usize::MAX,
+            Stage::Tls | Stage::Closed => return None,
+        };
+        if let Some(trial) = self
+            .outage
+            .as_mut()?
+            .open_due_trial(is.now, count_max, carriers)
+        {
             self.spare = Some(trial.into());
             self.slots[Carrier::Spare].start_trial(is.now, Some(TRIAL_LIFE));
             self.probe_trial(Carrier::Spare, true, is);
@@ -620,9 +633,14 @@ impl Routes {
         is_proven
     }
 
-    /// Keeps the handshake on UDP, which has delivered the first SYNACK.
-    pub(super) fn on_udp_syn_ack(&mut self) {
+    /// Keeps the handshake on the UDP socket that has delivered the first SYNACK. The other one closes,
+    /// because it may lead to another server.
+    pub(super) fn on_udp_syn_ack(&mut self, via: Carrier, is: &Situation) {
+        if via == Carrier::Spare {
+            self.move_to(via, is);
+        }
         self.end_outage();
+        self.close(Carrier::Spare);
         if let Some(fallback) = &mut self.fallback {
             fallback.first_local = None;
             self.slots[Carrier::Link(fallback.candidate)].close();
@@ -667,6 +685,11 @@ impl Routes {
             false => Action::Rebound,
         }
     }
+}
+
+/// Returns whether an UNKNOWN may come from another server of the peer's pool.
+fn is_from_pool(unknown: Unknown, is: &Situation) -> bool {
+    is.is_peer_in_pool && !unknown.is_from_peer
 }
 
 /// Returns how long a link may take for one state. During a connect, the connect timeout applies.

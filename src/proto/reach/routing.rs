@@ -131,6 +131,11 @@ impl Routing {
         }
     }
 
+    /// Returns whether a handshake can continue on a carrier. A spare socket must still be on trial.
+    pub(crate) fn may_open_on(&self, carrier: Carrier) -> bool {
+        carrier != Carrier::Spare || self.is_candidate(carrier)
+    }
+
     pub(crate) fn is_candidate(&self, carrier: Carrier) -> bool {
         (self.routes.as_ref()).is_some_and(|it| it.role(carrier) == Role::Candidate)
     }
@@ -239,10 +244,21 @@ impl Routing {
         self.routes.as_mut()?.poll_link()
     }
 
-    /// Starts or continues an outage at a client, because a packet or a TLS flight has gone unanswered.
+    /// Starts or continues an outage at a client, because a SYN, a packet or a TLS flight has gone unanswered.
     pub(crate) fn on_unanswered(&mut self, is: &Situation) {
-        if let Some(routes) = self.client_routes(is) {
-            routes.on_unanswered(is);
+        match self.client_routes(is) {
+            Some(routes) if is.stage == Stage::SynSent => _ = routes.suspect(is).on_timeout(is.now),
+            Some(routes) => routes.on_unanswered(is),
+            None => {}
+        }
+    }
+
+    /// Handles an ICMP error on the UDP socket in use. In a pool, it may come from another server's host.
+    pub(super) fn on_port_closed(&mut self, is: &Situation) {
+        if is.is_peer_in_pool
+            && let Some(routes) = self.client_routes(is)
+        {
+            routes.suspect(is).advance_trial(is.now);
         }
     }
 
@@ -257,7 +273,7 @@ impl Routing {
 
     /// Returns the state of a client's carriers, and creates it if that is at rest.
     fn client_routes(&mut self, is: &Situation) -> Option<&mut Routes> {
-        if self.has_failover && is.stage == Stage::Confirmed && self.tcp.is_none() {
+        if self.has_failover && is.may_change_port() && self.tcp.is_none() {
             (self.routes).get_or_insert_with(|| Box::new(Routes::new(true)));
         }
         self.routes.as_deref_mut()
@@ -291,8 +307,8 @@ impl Routing {
         }
     }
 
-    /// Continues the handshake on a link that has delivered a part of it. The TCP handshake has
-    /// validated that address.
+    /// Continues the handshake on the socket that has delivered the first SYNACK, or on a link that has
+    /// delivered a part of it. The TCP handshake has validated that address.
     pub(super) fn continue_handshake(
         &mut self,
         via: Carrier,
@@ -300,8 +316,9 @@ impl Routing {
         cx: &mut Context<'_>,
     ) {
         match (&mut self.routes, via) {
-            (Some(routes), Carrier::Socket) if cx.is.stage == Stage::SynSent => {
-                return routes.on_udp_syn_ack();
+            (Some(routes), Carrier::Socket | Carrier::Spare) if cx.is.stage == Stage::SynSent => {
+                routes.on_udp_syn_ack(via, &cx.is);
+                return drop(self.routes.take_if(|it| it.is_at_rest()));
             }
             (Some(routes), Carrier::Link(_)) if routes.role(via) == Role::Candidate => {
                 routes.move_to(via, &cx.is);

@@ -1,12 +1,12 @@
 //! Decides what an UNKNOWN packet means, and acts on the result of a search.
 //!
-//! | It arrives on | From the peer's process, or an unnamed one | From another process |
+//! | It arrives on | From another process, if the peer is in a pool | Otherwise |
 //! |---|---|---|
-//! | The route in use | The connection is gone | A client searches. If that fails, the connection is gone |
-//! | A trial over UDP | Nothing | A client searches. If that fails, the outage continues |
+//! | The route in use | A client searches | The connection is gone |
+//! | A trial over UDP | A client searches | Nothing |
 //!
-//! A balancer may silence a flow whose server was killed. So a miss also ends a connection that has no
-//! UNKNOWN on its own route, if another connection to that process has had one.
+//! A search that misses the server ends the connection. If the route in use is only silent, the connection
+//! stays while its server answers other connections.
 //!
 //! In secure mode, the connection is gone only after further reports; see the `failure` module.
 
@@ -33,9 +33,7 @@ impl Reach {
             return self.on_link_failed(via, Some(Absence::Forgotten), cx);
         }
         if let (Carrier::Spare, Some(routes)) = (via, &mut self.routing.routes) {
-            // A search would take the few ICMP errors that a dead server's host sends.
-            let may_search = !self.failure.is_suspicious();
-            return routes.on_unknown_on_trial(from, unknown, may_search, &cx.is);
+            return routes.on_unknown_on_trial(from, unknown, &cx.is);
         }
         let is_proven =
             via == self.routing.carrier() || (via == Carrier::Socket && self.routing.is_lost());
@@ -90,9 +88,8 @@ impl Reach {
         if let Some(unknown) = ended.on_route.filter(|_| is_certain) {
             self.on_certain_absence(Absence::Forgotten, cx);
             (self.failure).withhold_late_report(unknown.at, unknown.sent_at);
-        } else if is_missing && self.failure.is_forgotten_elsewhere() {
-            // Sharing this would renew the suspicions of the other silent flows, and delay their end.
-            Absence::Forgotten.fail(cx);
+        } else if is_missing && ended.on_route.is_none() {
+            self.on_certain_absence(Absence::Forgotten, cx);
         }
     }
 

@@ -88,8 +88,22 @@ impl Options<'_> {
     pub(crate) const FRAGMENT_STATUS: u32 = 32;
     /// The FEATURES bit for repair packets with the sliding code.
     pub(crate) const SLIDING: u32 = 64;
-    /// The FEATURES bit for repair packets with the sparse code. Release 0.3.0 reads it.
+    /// The FEATURES bit for repair packets with the sparse code.
     pub(crate) const SPARSE: u32 = 128;
+    /// The FEATURES bit for a server that is one of several behind a balancer.
+    pub const POOL: u32 = 256;
+
+    /// Returns the upper half of FEATURES, which has the interval of idle probes in seconds.
+    pub(crate) fn idle_probe_bits(interval: Duration) -> u32 {
+        let seconds = u16::try_from(interval.as_millis().div_ceil(1_000));
+        u32::from(seconds.unwrap_or(u16::MAX)) << 16
+    }
+
+    /// Reverses [`Options::idle_probe_bits`].
+    pub(crate) fn idle_probe_seconds(features: u32) -> u16 {
+        let [high, low, ..] = features.to_be_bytes();
+        u16::from_be_bytes([high, low])
+    }
 
     /// Returns the FEATURES to announce.
     pub(crate) fn features(is_secure: bool, has_fec: bool, has_tcp: bool) -> u32 {

@@ -114,26 +114,35 @@ fn nat_without_free_ports_gets_few_and_the_stream_fails_in_time() {
         });
         pool.sim.restart(pool.servers[0]);
         pool.request(&keys, secs(9));
-        assert_eq!((pool.forgotten(&keys), pool.ports(&keys)), (1, 12));
+        assert_eq!((pool.forgotten(&keys), pool.ports(&keys)), (1, 16));
         assert!(
-            pool.packets() - packets < 140,
+            pool.packets() - packets < 180,
             "{}",
             pool.packets() - packets
         );
     }
 }
 
-/// The route in use may yet work, so the stream waits, and searches ever more rarely.
+/// The server gets no new flows, but answers another stream. So the stream whose flow is blocked waits, and
+/// searches ever more rarely.
 #[test]
-fn silent_server_of_a_pool_causes_few_searches() {
-    let mut pool = Pool::new(seed(1), 4, &Config::new());
+fn blocked_flow_to_a_draining_server_causes_few_searches() {
+    let mut pool = Pool::with(seed(1), 4, &Config::new(), 0.0, Sim::add_balancer);
     let keys = pool.connect(1);
-    let server = pool.server_of(keys[0]);
-    pool.sim.partition(pool.client, server);
+    pool.config = Config::new().with_peer_timeout(Some(secs(4)));
+    let (server, others) = (pool.server_of(keys[0]), pool.connect(4));
+    assert_eq!(pool.server_of(others[3]), server);
+    pool.sim.set_balancer_pool(pool.address, &pool.servers[1..]);
+    let port = pool.sim.local_address(keys[0]);
+    pool.sim
+        .filter(pool.client, server, move |it| match Some(it.from) == port {
+            true => Fate::Drop,
+            false => Fate::Pass,
+        });
     pool.request(&keys, secs(600));
     // Ordinary trials are 6 s apart, and a search among three other servers has 48 ports.
     assert!(pool.ports(&keys) <= 100 + 8 * 48, "{}", pool.ports(&keys));
-    pool.sim.heal(pool.client, server);
+    pool.sim.unfilter(pool.client, server);
     pool.expect_answers(&keys, secs(3));
 }
 

@@ -29,8 +29,12 @@ fn balance(network: &Network, count: u16, seed: u32) {
             chain o {{ type filter hook output priority 0; udp sport {FIRST}-{last} udp sport set {PUBLIC}; }}
         }}"
     );
+    run_nft(network, &script);
+}
+
+fn run_nft(network: &Network, script: &str) {
     let mut command = Command::new("ip");
-    let status = command.args(["netns", "exec", network.link.name(SERVER), "nft", &script]);
+    let status = command.args(["netns", "exec", network.link.name(SERVER), "nft", script]);
     assert!(status.status().expect("`ip` runs").success(), "{script}");
 }
 
@@ -41,7 +45,7 @@ fn open(
     mode: usize,
     (servers, count): (u16, usize),
 ) -> Vec<Listener> {
-    let config = network.listeners[mode].1.clone();
+    let config = network.listeners[mode].1.clone().with_pool(true);
     let pool = Vec::from_iter((0..servers).map(|it| listen(&network.link, FIRST + it, &config)));
     for listener in &pool {
         listener.set_nonblocking(true).expect("open");
@@ -104,6 +108,45 @@ fn plaintext_streams_find_their_servers_among_16() {
 #[test]
 fn secure_streams_find_their_servers_among_3() {
     survive_a_new_hash_and_a_new_address(1, 3, 24);
+}
+
+/// The balancer drops the first flow, as nginx does with one that it has given to a dead server.
+#[test]
+fn connect_leaves_a_port_whose_syns_are_unanswered() {
+    isolated(|| {
+        let Some(mut network) = Network::new() else {
+            return;
+        };
+        let runtime = runtime();
+        let to = SocketAddr::from(([10, 77, 0, 2], FIRST));
+        for (mode, is_async) in [(0, false), (1, true)] {
+            let config = network.listeners[mode].1.clone();
+            let pool = [listen(&network.link, FIRST, &config)];
+            pool[0].set_nonblocking(true).expect("open");
+            let first_flow = "flush ruleset; table ip t {
+                set first { type inet_service; size 1; flags dynamic; }
+                chain i { type filter hook input priority 0; udp dport 801 add @first { udp sport } drop; }
+            }";
+            run_nft(&network, first_flow);
+            let (client, local) = if is_async {
+                let stream = runtime.block_on(aqueduct::tokio::Stream::connect_with(to, &config));
+                let stream = stream.expect("another port");
+                let local = stream.local_addr();
+                (Client::Tokio(stream), local)
+            } else {
+                let stream = Stream::connect_with(to, &config).expect("another port");
+                stream.set_nonblocking(true).expect("open");
+                let local = stream.local_addr();
+                (Client::Blocking(stream), local)
+            };
+            let server = accept(&pool);
+            assert_eq!(server.peer_addr().expect("open"), local.expect("open"));
+            network.connections.push((client, server));
+            network.exchange_within(Duration::from_secs(10));
+            assert!(pool[0].accept().is_err());
+            network.connections.clear();
+        }
+    });
 }
 
 /// Their threads sleep on leased sockets, which each search replaces.

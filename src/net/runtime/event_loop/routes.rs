@@ -151,7 +151,7 @@ impl Routes<'_> {
         if !self.udp.has_spare_toward(datagrams.meta().from) {
             return None;
         }
-        let now = held.now(self.now);
+        let (now, is_opening) = (held.now(self.now), !held.connection().is_open());
         let delivered = datagrams.deliver(
             &mut self.state.endpoint,
             held.connection(),
@@ -159,7 +159,8 @@ impl Routes<'_> {
             Carrier::Spare,
         )?;
         if delivered.has_moved {
-            self.udp.finish_trial(&self.shard.context.registry);
+            self.udp
+                .finish_trial(&self.shard.context.registry, is_opening);
             self.via = Via::Socket;
         }
         Some(delivered)

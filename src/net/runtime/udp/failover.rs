@@ -37,6 +37,8 @@ pub(super) struct Alternatives {
     selected: usize,
     /// The number of the spare that has received last.
     receiving: usize,
+    /// The address of the trial socket on which the connection was opened, if there was one.
+    opened_from: Option<SocketAddr>,
 }
 
 /// A socket on trial, or the one that a trial has replaced.
@@ -205,13 +207,15 @@ impl<W> UdpIo<W> {
     }
 
     /// Exchanges the trial socket that has received last with the socket in use, and closes the others.
-    pub(crate) fn finish_trial(&self, registry: &Registry) {
+    /// With `is_opening`, it has received the SYNACK.
+    pub(crate) fn finish_trial(&self, registry: &Registry, is_opening: bool) {
         let mut alternatives = lock(&self.alternatives);
         let Some(Alternatives {
             addresses,
             source,
             spares,
             receiving,
+            opened_from,
             ..
         }) = alternatives.as_deref_mut()
         else {
@@ -239,6 +243,9 @@ impl<W> UdpIo<W> {
         }
         let (local, peer) = (in_use.local_addr().ok(), addresses.first());
         *source = local.map(|it| it.ip());
+        if is_opening {
+            *opened_from = local;
+        }
         let peer = peer.copied().or(self.options.peer);
         aqueduct_proto::log!(
             INFO,
@@ -250,6 +257,11 @@ impl<W> UdpIo<W> {
         self.has_spare.store(!spares.is_empty(), Ordering::Release);
     }
 
+    /// Returns the address of the trial socket on which the connection was opened, if there was one.
+    pub(crate) fn opened_from(&self) -> Option<SocketAddr> {
+        lock(&self.alternatives).as_ref()?.opened_from
+    }
+
     fn or_new<'a>(&self, alternatives: &'a mut Option<Box<Alternatives>>) -> &'a mut Alternatives {
         alternatives.get_or_insert_with(|| {
             Box::new(Alternatives {
@@ -258,6 +270,7 @@ impl<W> UdpIo<W> {
                 spares: Vec::new(),
                 selected: 0,
                 receiving: 0,
+                opened_from: None,
             })
         })
     }

@@ -9,7 +9,7 @@ use crate::limits::DATAGRAM_MIN;
 use crate::reach::{Carrier, PATH_BYTES_MAX, Reach, RouteTest};
 use crate::recovery::Contents;
 use crate::time::Time;
-use crate::wire::{Batch, Flags, Kind, PathMessage};
+use crate::wire::{Batch, Flags, Kind, PathMessage, Transport};
 
 /// The size of an ACK block with ECN counts and a single range.
 const ACK_BLOCK_BYTES: usize = 28 + 12;
@@ -92,7 +92,7 @@ impl Connection {
         match test {
             _ if self.handshake_is(Handshake::is_syn_sent) => {
                 batch.set_wants_seal(false);
-                self.with_handshake(now, |it, cx| it.build_trial_syn(batch, cx))??;
+                self.with_handshake(now, |it, cx| it.build_trial_syn(Transport::Tcp, batch, cx))??;
             }
             _ if self.phase != Phase::Open => return None,
             RouteTest::Probe(_) => self.build_bare_probe(now, batch)?,

@@ -1,4 +1,4 @@
-//! Keep-alive (RFC 1122 s4.2.3.6), the idle timeout, and the user timeout (RFC 5482).
+//! Keep-alive (RFC 1122 s4.2.3.6), the peer and idle timeouts, and the user timeout (RFC 5482).
 //!
 //! Packets only update timestamps, so that no timer is reset per packet. When a timer fires, it
 //! checks those timestamps, and is set again if it is not really due.
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::Keepalive;
+use crate::config::{Config, Keepalive};
 use crate::error::CloseReason;
 use crate::time::{Time, Timer};
 use crate::timers::Timers;
@@ -18,7 +18,10 @@ pub(in crate::reach) struct Timeouts {
     /// The idle timeout negotiated in the handshake.
     pub idle_timeout: Option<Duration>,
     pub user_timeout: Option<Duration>,
-    pub keepalive: Option<Keepalive>,
+    keepalive: Option<Keepalive>,
+    /// Whether `keepalive` stands for the peer timeout. That counts probes too, so a pause of this
+    /// process is not taken for the peer's silence.
+    is_peer_timeout: bool,
     probes: u32,
 }
 
@@ -36,13 +39,30 @@ pub(super) enum TimerAction {
 }
 
 impl Timeouts {
-    pub(super) fn new(user_timeout: Option<Duration>, keepalive: Option<Keepalive>) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
+        let probing = config.peer_timeout().map(|timeout| Keepalive {
+            idle: timeout - timeout / 16 * 8,
+            interval: timeout / 16,
+            count: 8,
+        });
         Timeouts {
             idle_timeout: None,
-            user_timeout,
-            keepalive,
+            user_timeout: config.user_timeout(),
+            keepalive: probing.or(config.keepalive()),
+            is_peer_timeout: probing.is_some(),
             probes: 0,
         }
+    }
+
+    pub(in crate::reach) fn set_keepalive(&mut self, keepalive: Option<Keepalive>) {
+        if !self.is_peer_timeout {
+            self.keepalive = keepalive;
+        }
+    }
+
+    pub(in crate::reach) fn peer_timeout(&self) -> Option<Duration> {
+        let probing = self.keepalive.filter(|_| self.is_peer_timeout)?;
+        Some(probing.idle + probing.interval * probing.count)
     }
 
     /// Starts the idle and keep-alive timers, unless they are running.
@@ -101,7 +121,7 @@ impl Timeouts {
         }
     }
 
-    /// Handles the keep-alive timer. `unacked` is true if stream data is unacknowledged. Probing
+    /// Handles the keep-alive timer. `unacked` is true if stream data is unacknowledged. Keep-alive
     /// does not start in that case, because retransmissions and the user timeout already monitor
     /// the peer.
     pub(super) fn on_keepalive_timer(
@@ -118,11 +138,13 @@ impl Timeouts {
             return TimerAction::Rearm(due);
         }
         if self.probes >= keepalive.count {
-            return TimerAction::Fail(CloseReason::KeepAlive {
-                probes: self.probes,
+            let probes = self.probes;
+            return TimerAction::Fail(match self.peer_timeout() {
+                Some(after) => CloseReason::Silent { after },
+                None => CloseReason::KeepAlive { probes },
             });
         }
-        if unacked && self.probes == 0 {
+        if unacked && self.probes == 0 && !self.is_peer_timeout {
             return TimerAction::Rearm(now + keepalive.interval);
         }
         self.probes += 1;
@@ -146,7 +168,8 @@ mod tests {
             interval: secs(2),
             count: 3,
         };
-        let mut idle = Timeouts::new(Some(secs(60)), Some(keepalive));
+        let config = Config::new().with_user_timeout(Some(secs(60)));
+        let mut idle = Timeouts::new(&config.with_keepalive(Some(keepalive)));
         idle.idle_timeout = Some(secs(30));
         idle
     }

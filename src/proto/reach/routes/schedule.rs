@@ -96,7 +96,7 @@ impl Schedule {
     ///
     /// One does so before the first trial, which is such a packet. A path that drops only large packets
     /// would otherwise make every trial look better than the carrier in use.
-    pub(super) fn on_timeout(&mut self, now: Time) -> bool {
+    pub(in crate::reach) fn on_timeout(&mut self, now: Time) -> bool {
         self.first_timeout.get_or_insert(now);
         self.timed_out_at = now;
         self.trial_at
@@ -145,6 +145,11 @@ impl Schedule {
         at <= now
     }
 
+    /// Makes the next trial at `at`, and keeps the backoff.
+    pub(in crate::reach) fn advance_trial(&mut self, at: Time) {
+        self.trial_at = Some(at);
+    }
+
     /// Makes the first attempt at the other transport no later than `at`.
     pub(in crate::reach) fn advance_fallback(&mut self, at: Time) {
         if let (first, 0) = &mut self.fallback {
@@ -180,10 +185,12 @@ impl Schedule {
             .min(ROUND_INTERVAL_MAX)
     }
 
-    /// Opens the next carrier that can be opened, if a trial is due or the route has changed.
+    /// Opens the next carrier that can be opened, if a trial is due or the route has changed. A round
+    /// has at most `count_max` carriers.
     pub(super) fn open_due_trial(
         &mut self,
         now: Time,
+        count_max: usize,
         carriers: &mut impl Carriers,
     ) -> Option<Trial> {
         if carriers.has_new_route() {
@@ -194,7 +201,7 @@ impl Schedule {
         if self.carrier == 0 {
             self.round.0 = now;
         }
-        let (count, mut trial) = (carriers.count(), None);
+        let (count, mut trial) = (carriers.count().min(count_max), None);
         while trial.is_none() && self.carrier < count {
             match carriers.open_trial(self.carrier) {
                 Err(TrialError::Busy) => return None,
@@ -269,7 +276,7 @@ mod tests {
             if let Some(change) = change.take_if(|_| now > Time::from_millis(9_000)) {
                 change(&mut carriers);
             }
-            let trial = schedule.open_due_trial(now, &mut carriers);
+            let trial = schedule.open_due_trial(now, usize::MAX, &mut carriers);
             trials.extend(trial.map(|it| ((now - Time::ZERO).as_secs(), it.remote.port())));
         }
         trials
@@ -296,7 +303,11 @@ mod tests {
         };
         let mut schedule = Schedule::new(Time::ZERO, STEP_MIN);
         let tried = [1, 2, 3, 4, 20].map(|second| {
-            let trial = schedule.open_due_trial(Time::from_millis(second * 1_000), &mut carriers);
+            let trial = schedule.open_due_trial(
+                Time::from_millis(second * 1_000),
+                usize::MAX,
+                &mut carriers,
+            );
             trial.map(|it| it.remote.port())
         });
         assert_eq!(tried, [Some(0), Some(1), Some(2), None, None]);

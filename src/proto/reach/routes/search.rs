@@ -1,7 +1,7 @@
 //! Looks for the server's process behind a balancer (docs/spec/WIRE.md, "Servers behind a balancer").
 //!
-//! An UNKNOWN from another process means that the server has restarted, or that a balancer has
-//! chosen another server for this flow. To tell which, the client sends trials from many new ports.
+//! In a pool, an UNKNOWN from another process means that the server has restarted, or that the balancer
+//! has chosen another server for this flow. To tell which, the client sends trials from many new ports.
 //! Each port has one of three fates:
 //!
 //! | Answer | Meaning | The port is then |
@@ -11,7 +11,11 @@
 //! | None | Loss, or it leads to a silent process, which may be the server | Probed again |
 //!
 //! The server is missing once [`PORTS_PER_SERVER`] ports for each server of the pool have all led
-//! elsewhere. If they all lead to one process, there is no pool, so a restart takes one round trip.
+//! elsewhere.
+//!
+//! A route in use that is only silent may still lead to the server, even if no new port does. It gets
+//! all of [`SEARCH_LIFE`] to answer, or a quarter of that after another search has missed the server. Meanwhile,
+//! the first port with an answer stays as a *witness*, whose further answers show that the path itself works.
 //!
 //! Invariant: only an answer frees a place for a new port. So a NAT that has run out of ports, or a
 //! single forged packet, causes at most [`WIDTH_MAX`] of them.
@@ -27,8 +31,8 @@ use crate::reach::context::{Situation, Unknown};
 use crate::time::Time;
 use crate::wire::PacketNumber;
 
-/// If the balancer chooses evenly, so many ports miss a live server once in 4,096 searches among two
-/// servers, and less than once in 100,000 among 3 to 85.
+/// If the balancer chooses evenly among up to 85 servers, so many ports miss a live one less than once in
+/// 100,000 searches.
 const PORTS_PER_SERVER: usize = 12;
 /// The most ports of one search.
 const PORTS_MAX: usize = 1_024;
@@ -53,8 +57,9 @@ pub(super) struct Search {
     turn: Option<(Turn, Time)>,
     /// The search asks for no turn or socket before this time.
     paused_until: Option<Time>,
-    /// The ports that have no answer yet, by their number in the driver.
+    /// The ports that have no answer yet and the witness, by their number in the driver.
     ports: [Option<Port>; WIDTH_MAX],
+    witness: Option<usize>,
     /// The port of the latest probe.
     selected: usize,
     opened: usize,
@@ -77,8 +82,8 @@ struct Port {
 pub(in crate::reach) enum Miss {
     /// The ports have led to other processes, in a turn that began at this time.
     Absent(Time),
-    /// The server has forgotten the connection, another search has just missed it, or the driver has
-    /// no ports to try.
+    /// The server has forgotten the connection, another search has just missed it, or the route in use
+    /// leads elsewhere and the driver has no ports to try.
     Known,
     /// The answers have stopped, which says nothing about the server.
     Silence,
@@ -96,6 +101,7 @@ impl Search {
             turn: None,
             paused_until: None,
             ports: Default::default(),
+            witness: None,
             selected: 0,
             opened: 0,
             processes: BTreeSet::from([first.incarnation]),
@@ -124,15 +130,12 @@ impl Search {
     }
 
     fn unanswered(&self) -> impl Iterator<Item = &Port> {
-        self.ports.iter().flatten()
+        let ports = self.ports.iter().enumerate();
+        ports.filter_map(|(number, it)| it.as_ref().filter(|_| Some(number) != self.witness))
     }
 
     fn needs_ports(&self) -> bool {
-        let servers = match self.processes.len() {
-            1 => 1,
-            others => others + 1,
-        };
-        self.opened < (PORTS_PER_SERVER * servers).min(PORTS_MAX)
+        self.opened < (PORTS_PER_SERVER * (self.processes.len() + 1)).min(PORTS_MAX)
     }
 
     /// Returns how long an answer may take. A new path has no RTT sample but that of the UNKNOWN.
@@ -149,30 +152,43 @@ impl Search {
 
     /// Handles an UNKNOWN on one of the ports.
     pub(super) fn on_answer(&mut self, unknown: Unknown) {
-        let is_quoted = |port: &mut Port| port.probes.contains(&unknown.number);
-        if (self.ports.iter_mut()).any(|it| it.take_if(is_quoted).is_some()) {
-            self.processes.insert(unknown.incarnation);
-            self.answered_at = unknown.at;
-            self.is_forgotten |= unknown.is_from_peer;
+        let is_quoted = |port: &Port| port.probes.contains(&unknown.number);
+        let Some(number) = (self.ports.iter()).position(|it| it.as_ref().is_some_and(is_quoted))
+        else {
+            return;
+        };
+        if self.on_route.is_some() || *self.witness.get_or_insert(number) != number {
+            self.ports[number] = None;
+            self.witness.take_if(|it| *it == number);
         }
+        self.processes.insert(unknown.incarnation);
+        self.answered_at = unknown.at;
+        self.is_forgotten |= unknown.is_from_peer;
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
         let end = self.turn.as_ref().map(|(_, at)| *at + SEARCH_LIFE);
-        let retries = self.unanswered().map(|it| it.retry_at);
+        let retries = self.ports.iter().flatten().map(|it| it.retry_at);
         retries.chain(end).chain(self.paused_until).min()
     }
 
     /// Takes the turn if that is due, and returns the result if the search is over.
     pub(super) fn poll(&mut self, carriers: &mut impl Carriers, is: &Situation) -> Option<Miss> {
         let is_missed = (is.peer_missed_at).is_some_and(|at| is.now < at + SEARCH_LIFE);
-        if self.is_forgotten || is_missed {
+        let is_displaced = self.on_route.is_some();
+        if (is_displaced && self.is_forgotten)
+            || (is_missed && (is_displaced || is.now >= self.began + SEARCH_LIFE / 4))
+        {
             return Some(Miss::Known);
         }
         self.paused_until.take_if(|at| *at <= is.now);
         let Some((_, began)) = self.turn else {
             let Some(budget) = carriers.search_budget() else {
-                return Some(Miss::Known);
+                return Some(if is_displaced {
+                    Miss::Known
+                } else {
+                    Miss::Silence
+                });
             };
             if self.paused_until.is_none() {
                 self.turn = budget.take_turn(is.now).map(|it| (it, is.now));
@@ -183,7 +199,7 @@ impl Search {
             }
             return None;
         };
-        let is_complete = !self.needs_ports() && self.unanswered().next().is_none();
+        let is_complete = is_displaced && !self.needs_ports() && self.unanswered().next().is_none();
         if !is_complete && is.now < began + SEARCH_LIFE {
             return None;
         }
@@ -200,7 +216,7 @@ impl Search {
     }
 
     /// Returns how many ports may await their first answer. If the server is known to be there, more
-    /// than the pool has servers would be a waste. Otherwise one round must reveal a restart.
+    /// than the pool has servers would be a waste. Otherwise few rounds must reveal a restart.
     fn width(&self, is: &Situation) -> usize {
         let pool = self.processes.len() + 1;
         match is.peer_answered_at >= self.began {
