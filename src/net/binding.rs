@@ -11,8 +11,6 @@ use aqueduct_proto::config::{Config, EndpointConfig};
 use aqueduct_proto::endpoint;
 
 pub(super) use self::dropped::Parts;
-#[cfg(feature = "tokio")]
-pub(super) use self::dropped::{close_delivered, is_dropped};
 use crate::connect::no_address;
 use crate::error::{check_process, invalid};
 use crate::exit::drain_at_exit;

@@ -79,7 +79,12 @@ use crate::runtime::{self, Backlog, Limit, OwnedConnection, Shard};
 /// data is acknowledged. Peers that have not closed yet can then read, but no longer write.
 pub struct Listener {
     pub(super) listening: Arc<Listening>,
+    unbind_on_drop: Arc<UnbindOnDrop>,
 }
+
+/// Closes the listener when its last handle is dropped. Weak references stay valid meanwhile, so
+/// that a concurrent `close` waits for it.
+struct UnbindOnDrop(Arc<Listening>);
 
 /// The state that all handles of a listener share.
 pub(super) struct Listening {
@@ -147,14 +152,16 @@ impl Listener {
     ) -> io::Result<Listener> {
         let backlog = Arc::new(Backlog::new(binding.backlog, config.clone()));
         binding.listen(&backlog)?;
+        let listening = Arc::new(Listening {
+            parts: binding.parts(),
+            binding: Mutex::new(Some(binding)),
+            backlog,
+            config,
+            linger,
+        });
         Ok(Listener {
-            listening: Arc::new(Listening {
-                parts: binding.parts(),
-                binding: Mutex::new(Some(binding)),
-                backlog,
-                config,
-                linger,
-            }),
+            unbind_on_drop: Arc::new(UnbindOnDrop(listening.clone())),
+            listening,
         })
     }
 
@@ -249,6 +256,7 @@ impl Listener {
     pub fn try_clone(&self) -> io::Result<Listener> {
         Ok(Listener {
             listening: self.listening.clone(),
+            unbind_on_drop: self.unbind_on_drop.clone(),
         })
     }
 
@@ -320,9 +328,9 @@ impl Listening {
     }
 }
 
-impl Drop for Listening {
+impl Drop for UnbindOnDrop {
     fn drop(&mut self) {
-        self.unbind();
+        self.0.unbind();
     }
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use aqueduct_proto::error::ResetCode;
 
-use crate::binding::{close_delivered, is_dropped};
 use crate::listener::Listening;
 use crate::runtime::{self, ConnectionRef, Shard, SharedConnection};
 use crate::{Listener, Stream};
@@ -50,15 +49,20 @@ impl WeakListener {
     /// # Cancel safety
     /// The sockets then close by themselves, after their last connection.
     pub async fn vacate(&self) {
-        if !is_dropped(&self.shards[0]) {
+        // Only the shards know whether their sockets have closed. A binding leaves the list of dropped
+        // ones, or never enters it, as soon as another thread has begun to close them.
+        let shards = Vec::from_iter(self.shards.iter().filter_map(Weak::upgrade));
+        if shards.iter().any(|it| it.is_inherited() || it.is_owned()) {
             return;
         }
         let deadline = runtime::now() + PEERS_WAIT;
-        let shards = Vec::from_iter(self.shards.iter().filter_map(Weak::upgrade));
-        for shard in shards {
+        for shard in &shards {
             shard.until_idle(deadline).await;
         }
-        close_delivered(&self.shards[0]);
+        // An unacknowledged FIN does not keep the sockets open.
+        if !(shards.iter()).any(|it| it.has_streams() || it.has_unacked_data()) {
+            shards.iter().for_each(Shard::close_now);
+        }
     }
 }
 

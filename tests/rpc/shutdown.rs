@@ -123,3 +123,69 @@ fn blocking_server_leaves_serve_and_frees_the_address() {
     });
     server.serve(&listener).unwrap();
 }
+
+/// Repeats `round` with a new server and listener, because the threads rarely meet at the wrong moment.
+fn repeat(rounds: usize, round: impl Fn(&msg::RpcServer, aqueduct::Listener, SocketAddr)) {
+    for _ in 0..rounds {
+        let echo = |_: &msg::CallCx, body| Ok(body);
+        let server = msg::RpcServer::new(Hello::default(), ServerConfig::default(), echo);
+        let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        round(&server, listener, address);
+    }
+}
+
+#[test]
+fn address_is_free_although_the_last_client_closes_during_the_shutdown() {
+    repeat(500, |server, listener, address| {
+        thread::scope(|scope| {
+            scope.spawn(|| server.serve(&listener).unwrap());
+            let stream = aqueduct::Stream::connect(address).unwrap();
+            let client = msg::RpcClient::over(stream, Hello::default(), ClientConfig::default());
+            assert_eq!(client.unwrap().call(ECHO, "a".into()).unwrap(), "a");
+            server.shutdown();
+            UdpSocket::bind(address).unwrap();
+        });
+    });
+}
+
+#[test]
+fn address_is_free_although_another_thread_is_dropping_the_listener() {
+    repeat(500, |server, listener, address| {
+        listener.set_nonblocking(true).unwrap();
+        let error = server.serve(&listener).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
+        let start = std::sync::Barrier::new(2);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                start.wait();
+                drop(listener);
+            });
+            start.wait();
+            server.shutdown();
+            UdpSocket::bind(address).unwrap();
+        });
+    });
+}
+
+/// The client never closes, so each call waits for a second, and then both close the socket.
+#[test]
+fn address_is_free_after_each_of_two_concurrent_shutdowns() {
+    let round = |server: &msg::RpcServer, listener: aqueduct::Listener, address| {
+        let _client = aqueduct::Stream::connect(address).unwrap();
+        drop(listener.accept().unwrap());
+        listener.set_nonblocking(true).unwrap();
+        server.serve(&listener).unwrap_err();
+        let binding = std::sync::Mutex::new(());
+        let shut_down = || {
+            server.shutdown();
+            let _alone = binding.lock().unwrap();
+            UdpSocket::bind(address).unwrap();
+        };
+        thread::scope(|scope| {
+            scope.spawn(shut_down);
+            shut_down();
+        });
+    };
+    thread::scope(|scope| (0..16).for_each(|_| _ = scope.spawn(|| repeat(1, round))));
+}

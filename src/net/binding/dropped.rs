@@ -75,11 +75,6 @@ impl Dropped {
         self.local == local && self.namespace.is_current()
     }
 
-    #[cfg(feature = "tokio")]
-    fn has_shard(&self, shard: &Weak<Shard>) -> bool {
-        self.parts.iter().any(|(it, _)| it.ptr_eq(shard))
-    }
-
     fn is_open(&self) -> bool {
         !self.shards().is_empty() && self.parts.iter().any(|(_, udp)| udp.is_open())
     }
@@ -151,25 +146,6 @@ pub(super) fn close_port(port: u16) {
 #[cfg(feature = "tokio")]
 pub(super) fn close_at(local: SocketAddr) {
     close_where(|it| it.is_at(local));
-}
-
-/// Whether the binding of this shard was dropped while its socket was open, and has no new owner.
-#[cfg(feature = "tokio")]
-pub(crate) fn is_dropped(shard: &Weak<Shard>) -> bool {
-    lock(&DROPPED).all.iter().any(|it| it.has_shard(shard))
-}
-
-/// Closes the dropped binding of this shard, if it has no streams and its peers have all data. Unlike
-/// an expendable binding, it may have an unacknowledged FIN.
-#[cfg(feature = "tokio")]
-pub(crate) fn close_delivered(shard: &Weak<Shard>) {
-    let is_done = |it: &mut Dropped| {
-        it.has_shard(shard)
-            && !it.has_streams()
-            && !it.shards().iter().any(|it| it.has_unacked_data())
-    };
-    let closing = lock(&DROPPED).all.extract_if(.., is_done).next();
-    closing.iter().for_each(Dropped::close);
 }
 
 /// Closes all dropped bindings that have no streams and nothing left to deliver.

@@ -44,6 +44,11 @@ impl Shard {
         true
     }
 
+    /// Whether an endpoint, a listener or a runtime may open new connections in this shard.
+    pub(crate) fn is_owned(&self) -> bool {
+        self.lock().owned
+    }
+
     /// Whether the application still holds a stream of this shard.
     pub(crate) fn has_streams(&self) -> bool {
         self.any_connection(|conn| !conn.is_released())
@@ -108,12 +113,21 @@ impl Shard {
     }
 
     /// Closes the sockets of a shard whose owner was dropped, without waiting for its peers to
-    /// close.
+    /// close. They are closed when it returns, even if another thread has begun that, unless a new
+    /// owner has reclaimed the shard meanwhile.
     pub(crate) fn close_now(self: &Arc<Self>) {
-        for conn in self.connections() {
+        // The list is made before the check, so that it has no connection of a new owner.
+        let connections = self.connections();
+        if self.is_owned() {
+            return;
+        }
+        for conn in connections {
             conn.with(|state, _| state.connection().fail(CloseReason::Ended));
         }
         let mut state = self.lock();
+        if state.owned {
+            return;
+        }
         state.time_wait_end = state.now(clock::now());
         state.sockets.close_all(&self.context.registry);
         self.close_unused_port(&state);
