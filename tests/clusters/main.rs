@@ -8,6 +8,7 @@ mod open_loop;
 mod raft;
 mod shutdown;
 mod solo;
+mod spans;
 mod unreadable;
 
 use aqueduct_raft::PeerIdentity;

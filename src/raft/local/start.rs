@@ -75,14 +75,17 @@ impl<C: BasicTypes> LocalNode<C> {
         settings.snapshot_policy = config.snapshots.policy();
         settings.max_in_snapshot_log_to_keep = u64::MAX;
         let id = config.id;
-        let raft = Raft::new(
+        // openraft's tasks keep the span open in which they are created. A new task is in no span.
+        let mut starting = JoinSet::new();
+        starting.spawn(Raft::new(
             id,
             Arc::new(settings),
             net.clone(),
             log.clone(),
             Adapter(store.clone()),
-        );
-        let raft = raft.await.map_err(failed)?;
+        ));
+        let started = starting.join_next().await.expect("the set has one task");
+        let raft = started.map_err(failed)?.map_err(failed)?;
         // Raft publishes its stored membership before it handles the first request.
         raft.is_initialized().await.map_err(failed)?;
 
