@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::entry::Payload;
 use super::error::RequestError;
@@ -40,21 +40,21 @@ impl Window {
     }
 
     /// Waits for `ready`, and then for room. The command must be within its size limit.
+    ///
+    /// The caller bounds the wait for `ready`. A command that finds room enters however late it is.
     pub(super) async fn enter(
         &self,
         payload: &Payload,
         ready: impl Future<Output = Result<(), RequestError>>,
     ) -> Result<OwnedSemaphorePermit, AttemptError> {
         let bytes = payload.command().map_or(0, |(_, it)| it.len());
-        let entering = async {
-            ready.await?;
-            let permits = bytes.max(self.command_bytes_min) as u32;
-            let permit = self.room.clone().acquire_many_owned(permits).await;
-            Ok(permit.map_err(RequestError::stopped)?)
-        };
-        timeout(self.wait_max, entering)
-            .await
-            .unwrap_or(Err(AttemptError::WindowFull))
+        let begun = Instant::now();
+        ready.await?;
+        let permits = bytes.max(self.command_bytes_min) as u32;
+        let acquiring = self.room.clone().acquire_many_owned(permits);
+        let permit = timeout(self.wait_max.saturating_sub(begun.elapsed()), acquiring).await;
+        let permit = permit.map_err(|_| AttemptError::WindowFull)?;
+        Ok(permit.map_err(RequestError::stopped)?)
     }
 }
 
@@ -71,6 +71,42 @@ impl From<AttemptError> for RequestError {
                 RequestError::Unavailable("too many writes are uncommitted".into())
             }
             AttemptError::Other(error) => error,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    async fn ready_after(wait: Duration) -> Result<(), RequestError> {
+        sleep(wait).await;
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn empty_window_admits_a_write_that_was_ready_late() {
+        let window = Window::new(1, TIMEOUT);
+        let entering = window.enter(&Payload::Blank, ready_after(TIMEOUT * 3 / 4));
+        let permit = entering.await.map_err(RequestError::from);
+        assert_eq!(permit.map(|it| it.num_permits()), Ok(WINDOW_BYTES));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn full_window_refuses_a_write_after_half_of_its_whole_time() {
+        let window = Window::new(1, TIMEOUT);
+        let _first = window.enter(&Payload::Blank, ready(Ok(()))).await;
+        for (wait, refused_after) in [(TIMEOUT / 4, TIMEOUT / 2), (TIMEOUT, TIMEOUT)] {
+            let begun = Instant::now();
+            let entered = window.enter(&Payload::Blank, ready_after(wait)).await;
+            assert!(matches!(entered, Err(AttemptError::WindowFull)));
+            assert_eq!(begun.elapsed(), refused_after);
         }
     }
 }
