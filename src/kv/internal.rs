@@ -47,6 +47,11 @@ pub fn override_address(node: &crate::KvNode, id: u64, address: String) {
     node.shared.local.net.override_address(id, Some(address));
 }
 
+/// Returns a receiver that gets a warning each time the node stops leading because of its disk.
+pub fn gave_way(node: &crate::KvNode) -> tokio::sync::watch::Receiver<String> {
+    node.shared.local.net.gave_way()
+}
+
 /// Returns the entries of [`NodeConfig::moved`] that the node has yet to find in the membership.
 pub fn pending_addresses(node: &crate::KvNode) -> std::collections::BTreeMap<u64, String> {
     node.moving.borrow().clone()

@@ -245,6 +245,7 @@ impl<C: NetTypes> RaftNetBuilder<C> {
             awaited: Mutex::default(),
             guard: Mutex::new(QuorumGuard::new(self.settings.election_max)),
             gives_way: AtomicBool::new(false),
+            why_gave_way: watch::Sender::default(),
             quorum: Mutex::new(None),
             peers: Mutex::new(BTreeMap::new()),
             clock,
@@ -328,9 +329,10 @@ impl<C: NetTypes> RaftNetBuilder<C> {
 /// # A stalled disk
 ///
 /// A leader stops sending, so that the others elect a new one, if its [log](RaftNetBuilder::log) has
-/// completed no write for three maximum election timeouts, plus four times as long as a quorum of the
-/// other voters needs for a sync. Without such a quorum, it keeps leading. After 5 s, if only voters that it
-/// cannot reach are missing from one, it pauses for an election every few seconds, in case the others reach them.
+/// completed no write for 3 s or three maximum election timeouts, whichever is longer, plus four times
+/// as long as a quorum of the other voters needs for a sync. It then logs a warning. Without such a
+/// quorum, it keeps leading. After 5 s, if only voters that it cannot reach are missing from one, it
+/// pauses for an election every few seconds, in case the others reach them.
 ///
 /// # Snapshots
 ///
@@ -375,6 +377,8 @@ pub(super) struct Shared<C: NetTypes> {
     guard: Mutex<QuorumGuard>,
     /// Whether this leader sends nothing, because its disk has stalled.
     gives_way: AtomicBool,
+    /// The warning of the last time that it began to do so.
+    why_gave_way: watch::Sender<String>,
     /// The quorum status from this node's Raft metrics, once Raft is running.
     quorum: Mutex<Option<Quorum<C>>>,
     peers: Mutex<BTreeMap<C::NodeId, Arc<Peer>>>,
@@ -548,6 +552,13 @@ impl<C: NetTypes> RaftNet<C> {
     /// [refused](RaftNet::refused).
     pub fn has_quorum(&self) -> bool {
         self.shared.may_send() && !self.is_refused() && lock(&self.shared.guard).has_quorum()
+    }
+
+    /// Returns a receiver that gets a warning each time this leader gives way, for the `aqueduct`
+    /// command.
+    #[doc(hidden)]
+    pub fn gave_way(&self) -> watch::Receiver<String> {
+        self.shared.why_gave_way.subscribe()
     }
 
     /// Returns the time that this node adds to its profile's quorum timeout, because it has

@@ -23,6 +23,8 @@ mod control_plane;
 #[cfg(target_os = "linux")]
 mod disk;
 mod files;
+#[cfg(target_os = "linux")]
+mod hung_disk;
 #[cfg(unix)]
 mod lines;
 mod logs;

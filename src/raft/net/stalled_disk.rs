@@ -33,6 +33,9 @@ use crate::wire::{TIME_SYNC, decode_response};
 /// A disk has stalled after this many maximum election timeouts without a completed write. The
 /// followers commit without the leader's disk meanwhile, so a shorter stall is not worth an election.
 const STALL_TIMEOUTS: u32 = 3;
+/// The least time that counts as a stall. Working disks pause for a second or two, however short
+/// the election timeouts are. With the default ones, writes still resume within 5 s of a hang.
+const STALL_MIN: Duration = Duration::from_secs(3);
 /// The round trips that opening a connection may take, with a retransmission.
 const HANDSHAKE_RTTS: u32 = 6;
 
@@ -43,7 +46,7 @@ pub(super) async fn watch<C: NetTypes>(
 ) -> Infallible {
     let (heartbeat, limit) = (
         shared.settings.heartbeat,
-        shared.settings.election_max * STALL_TIMEOUTS,
+        STALL_MIN.max(shared.settings.election_max * STALL_TIMEOUTS),
     );
     let leads = || monitor.server().state == ServerState::Leader;
     let is_stalled = || leads() && log.disk_wait() >= limit;
@@ -68,7 +71,9 @@ pub(super) async fn watch<C: NetTypes>(
             theirs = is_outpaced => theirs,
         };
         let millis = log.disk_wait().as_millis();
-        tracing::warn!("this node's disk has not answered for {millis} ms, so it stops leading");
+        let why = format!("this node's disk has not answered for {millis} ms, so it stops leading");
+        tracing::warn!("{why}");
+        shared.why_gave_way.send_replace(why);
         shared.gives_way.store(true, Ordering::Relaxed);
         // The election must have time to end, even if the disk answers right away.
         let election = shared.settings.election_max * 2;

@@ -13,11 +13,16 @@ use crate::raft::cluster::{leader, write};
 use crate::raft::node::{Node, STEP_TIMEOUT};
 use crate::raft::slow::{members, start};
 
-/// It is longer than the three election timeouts after which a leader asks the others.
-const STALL: Duration = Duration::from_secs(3);
+/// It is longer than the 3 s after which a leader asks the others.
+const STALL: Duration = Duration::from_secs(4);
 
 async fn cluster(count: u64) -> Vec<Node> {
-    let profile = RaftProfile::from_measured(Duration::ZERO, Duration::from_millis(70));
+    cluster_with_heartbeat(count, Duration::from_millis(70)).await
+}
+
+/// The maximum election timeout is ten heartbeats.
+async fn cluster_with_heartbeat(count: u64, heartbeat: Duration) -> Vec<Node> {
+    let profile = RaftProfile::from_measured(Duration::ZERO, heartbeat);
     let mut nodes = Vec::new();
     for id in 1..=count {
         nodes.push(start(id, &profile, Duration::ZERO).await);
@@ -45,6 +50,31 @@ fn a_leader_whose_disk_stalls_is_replaced_and_follows_once_it_answers() {
             old.wait_for_strings(&new.machine.strings()).await;
         });
     }
+}
+
+/// Each stall lasts for four election timeouts.
+#[test]
+fn a_leader_keeps_its_term_through_stalls_of_two_seconds() {
+    block_on(async {
+        let nodes = cluster_with_heartbeat(3, Duration::from_millis(50)).await;
+        let lead = &nodes[leader(&nodes).await];
+        let term = lead.raft.metrics().borrow_watched().current_term;
+        for _ in 0..2 {
+            let stall = lead.disk.stall();
+            let early = lead.raft.client_write_ff("early".into(), None);
+            early.await.unwrap();
+            sleep(Duration::from_secs(2)).await;
+            assert!(lead.net.has_quorum());
+            drop(stall);
+            let written = lead.raft.client_write("late".into()).await.unwrap();
+            assert_eq!(written.log_id.leader_id.term, term);
+        }
+        assert!(
+            lead.machine
+                .strings()
+                .ends_with(&["early".into(), "late".into()])
+        );
+    });
 }
 
 #[test]
