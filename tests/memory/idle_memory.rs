@@ -7,6 +7,7 @@ use std::io::{Read, Write};
 use std::net::Ipv4Addr;
 use std::thread;
 
+use aqueduct::congestion::Congestion;
 use aqueduct::{Config, Endpoint, EndpointConfig, Stream};
 use aqueduct_testkit::{tier, wait};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
@@ -16,9 +17,14 @@ use wait::eventually;
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// The most bytes that one end of an idle connection may use, including its share of the endpoint's
-/// tables, with the `trace` feature enabled.
-const BYTES_MAX: usize = 1_600;
+/// The most bytes that one end of an idle connection may use with CUBIC, including its share of the
+/// endpoint's tables, with the `trace` feature enabled.
+const CUBIC_BYTES_MAX: usize = 1_550;
+/// The same for BBR, which has more state.
+const BBR_BYTES_MAX: usize = 2_100;
+/// The first connections make the process allocate the buffers that all connections share, so the
+/// count begins after them.
+const UNCOUNTED: usize = 250;
 
 /// Returns the net number of bytes allocated since `region` began.
 fn live_bytes(region: &Region<'_, System>) -> usize {
@@ -42,16 +48,27 @@ fn echo_byte(mut server: &Stream) {
     server.write_all(&got).expect("open");
 }
 
+/// Each controller is named, because the default depends on the first RTT sample. On a busy host, that
+/// selects BBR for some connections.
 #[test]
 fn idle_connections_stay_within_their_memory_limit() {
     // Without `AQUEDUCT_FULL`, use a sixteenth of the connections. That gives the hash tables the
     // same load factor as the full number does.
-    let connections: usize = tier(6_250, 100_000);
-    // Keep the total rate of idle probes at that of 6,250 connections. Those of 100,000 take more
-    // than a core in an unoptimized build.
+    // They stay open, because the memory that they free would be subtracted from the next count.
+    let _open = open_idle(tier(6_250, 100_000), Congestion::Cubic, CUBIC_BYTES_MAX);
+    if tier(false, true) {
+        open_idle(6_250, Congestion::Bbr, BBR_BYTES_MAX);
+    }
+}
+
+/// Opens connections, checks the memory of each end once they are idle, and returns both ends.
+fn open_idle(connections: usize, congestion: Congestion, bytes_max: usize) -> [Vec<Stream>; 2] {
+    // The idle probes of 100,000 connections would take more than a core in an unoptimized build.
+    // With fewer, their number during the test would depend on the host's speed.
     let interval = Config::default().idle_probe().expect("on by default");
-    let factor = u32::try_from(connections / 6_250).expect("a small number");
-    let config = Config::default().with_idle_probe(Some(interval * factor));
+    let config = Config::default()
+        .with_congestion(congestion)
+        .with_idle_probe(Some(interval * 16));
     let server = Endpoint::builder()
         .config(config.clone())
         .endpoint_config(EndpointConfig::default())
@@ -63,33 +80,41 @@ fn idle_connections_stay_within_their_memory_limit() {
         .config(config)
         .bind((Ipv4Addr::LOCALHOST, 0))
         .expect("a free port");
-    let region = Region::new(ALLOCATOR);
     let serving = thread::spawn(move || {
         let accepted = (0..connections).map(|_| listener.accept().expect("a client").0);
-        accepted.inspect(echo_byte).collect::<Vec<_>>()
+        // `collect` would allocate the whole list before the count begins.
+        let mut servers = Vec::new();
+        accepted.inspect(echo_byte).for_each(|it| servers.push(it));
+        servers.shrink_to_fit();
+        servers
     });
-    let mut clients = Vec::with_capacity(connections);
-    for number in 0..connections {
-        clients.push(client.connect(address).expect("a listener"));
-        send_and_check_echo(&clients[number], number);
-    }
+    let open = |number| {
+        let stream = client.connect(address).expect("a listener");
+        send_and_check_echo(&stream, number);
+        stream
+    };
+    let mut clients = Vec::from_iter((0..UNCOUNTED).map(open));
+    let region = Region::new(ALLOCATOR);
+    clients.extend((UNCOUNTED..connections).map(open));
     let servers = serving.join().expect("no panic");
-    let busy = live_bytes(&region) / (2 * connections);
+    let bytes_per_end = || live_bytes(&region) / (2 * (connections - UNCOUNTED));
+    let busy = bytes_per_end();
     eventually("idle connections release their buffers", || {
-        live_bytes(&region) / (2 * connections) <= BYTES_MAX
+        bytes_per_end() <= bytes_max
     });
     println!(
         "{busy} bytes a side after the last byte, {} at rest",
-        live_bytes(&region) / (2 * connections)
+        bytes_per_end()
     );
     // A list leaves them packed. Unpacked, each would take more than twice as much.
     assert_eq!(server.monitor().connections().len(), connections);
     assert_eq!(client.monitor().totals().open(), connections);
-    assert!(live_bytes(&region) / (2 * connections) < BYTES_MAX * 5 / 4);
+    assert!(bytes_per_end() < bytes_max * 5 / 4);
     // Check that a sample of the idle connections still works.
     let sample = || (0..connections).step_by(997);
     thread::scope(|scope| {
         scope.spawn(|| sample().for_each(|number| echo_byte(&servers[number])));
         sample().for_each(|number| send_and_check_echo(&clients[number], number));
     });
+    [clients, servers]
 }
