@@ -106,10 +106,13 @@ fn a_leader_whose_disk_hangs_serves_reads_if_no_other_can_be_elected() {
         nodes.remove(0).stop().await;
         // The follower's connection is open, so that its pre-vote needs no disk.
         let (vote, address) = (Vote::new(0, nodes[0].id), BasicNode::new(lead.addr));
-        let asking = nodes[0]
-            .net
-            .ask(lead.id, address, VoteRequest::new(vote, None));
-        asking.await.unwrap();
+        let ask = || (nodes[0].net).ask(lead.id, address.clone(), VoteRequest::new(vote, None));
+        let asking = async {
+            while ask().await.is_none() {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(STEP_TIMEOUT, asking).await.unwrap();
         let term = || nodes[0].raft.metrics().borrow_watched().current_term;
         let before = term();
         let (_stall, reads) = (lead.disk.stall(), lead.net.read_batcher(lead.raft.clone()));
