@@ -5,6 +5,7 @@ step_tests() {
     need_apt ip iproute2
     need_apt nft nftables
     need_apt mkfs.ext4 e2fsprogs
+    need_apt strace strace
     timeout 1500 cargo test --workspace
     # A test may call cargo. With another environment, it would invalidate this build.
     local again
@@ -18,6 +19,7 @@ step_sweeps() {
     need_apt ip iproute2
     need_apt nft nftables
     need_apt mkfs.ext4 e2fsprogs
+    need_apt strace strace
     AQUEDUCT_FULL=1 AQUEDUCT_SCENARIOS=1250 timeout 7200 cargo test --no-fail-fast --tests \
         --workspace --exclude aqueduct-tidy --features aqueduct-clusters/porcupine \
         --config profile.dev.package.aqueduct-core-tests.opt-level=2 -- --include-ignored

@@ -229,8 +229,8 @@ pub enum CloseReason {
     /// The peer has no state for the connection, usually because it restarted. A balancer may also have
     /// chosen another server of a pool that is not [declared](crate::Config::with_pool).
     #[error(
-        "the peer has no record of this connection; it may have restarted, or be behind a balancer \
-         without `Config::with_pool` or `--pool`"
+        "the peer has no record of this connection; it may have restarted (servers behind a balancer \
+         need `Config::with_pool` or `--pool`)"
     )]
     Forgotten,
     /// The peer's host reported the port closed, usually because the process exited.

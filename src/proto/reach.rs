@@ -537,12 +537,15 @@ impl Reach {
     }
 
     fn on_report(&mut self, absence: Absence, source: Source, cx: &mut Context<'_>) {
+        let is_own_icmp = absence == Absence::PortClosed && matches!(source, Source::Own(_));
+        let has_few_trials =
+            (self.routing.routes.as_ref()).is_some_and(|it| it.has_few_trials(&cx.is));
         let excuses = Excuses {
             may_fall_back: cx.is.peer_has_tcp && self.routing.candidate_link().is_some(),
             peer_may_fall_back: cx.is.peer_has_tcp && self.routing.has_carrier(Carrier::Accepted),
             has_moved: self.routing.path.has_just_changed(cx.is.now),
             heard_at: self.progress.heard_at,
-            is_searching: self.routing.is_searching(),
+            is_searching: self.routing.is_searching() || (is_own_icmp && has_few_trials),
         };
         // The closed port of a trial says nothing about the peer's other connections.
         let may_be_trial = excuses.has_moved && absence == Absence::PortClosed;
@@ -550,7 +553,7 @@ impl Reach {
             self.failure.unshared = Some(absence);
         }
         let counts = self.failure.on_report(absence, source, excuses, cx);
-        if counts && absence == Absence::PortClosed && matches!(source, Source::Own(_)) {
+        if counts && is_own_icmp {
             self.routing.on_port_closed(&cx.is);
         }
         let tries_tcp = counts && excuses.may_fall_back && absence == Absence::PortClosed;

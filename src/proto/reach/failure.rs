@@ -74,7 +74,7 @@ pub(super) struct Excuses {
     pub has_moved: bool,
     /// When the peer was last heard. An idle one sends nothing until its next probe.
     pub heard_at: Time,
-    /// This client has had an UNKNOWN from another process, and still searches for its server.
+    /// This client may yet find its server in a pool.
     pub is_searching: bool,
 }
 

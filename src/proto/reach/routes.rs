@@ -34,7 +34,7 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::schedule::step;
 use self::schedule::{HEAD_START, Schedule};
 pub(super) use self::search::Miss;
-use self::search::{SEARCH_LIFE, Search};
+use self::search::{PORTS_PER_SERVER, SEARCH_LIFE, Search};
 use self::slots::{CARRIERS, Slots, State};
 pub(super) use self::udp_check::Activity;
 use self::udp_check::UdpCheck;
@@ -326,6 +326,12 @@ impl Routes {
 
     pub(super) fn is_searching(&self) -> bool {
         self.search.is_some()
+    }
+
+    /// Returns whether the trials of this outage may all have led to one dead server of a pool by chance.
+    pub(super) fn has_few_trials(&self, is: &Situation) -> bool {
+        let is_few = |it: &Schedule| it.trials < PORTS_PER_SERVER;
+        is.is_peer_in_pool && self.may_try_port(is) && self.outage.as_ref().is_some_and(is_few)
     }
 
     pub(super) fn is_displaced(&self) -> bool {

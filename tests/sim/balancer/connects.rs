@@ -16,10 +16,10 @@ fn connect(pool: &mut Pool) -> (ConnectionKey, Duration) {
     let config = pool.config.clone().with_connect_timeout(secs(120));
     let key = pool.sim.connect_to(pool.client, pool.address, config, app);
     let key = key.expect("a valid address");
-    assert!(
+    if !(pool.sim).run_until(secs(120), |sim| sim.report(key).opened_at.is_some()) {
         pool.sim
-            .run_until(secs(120), |sim| sim.report(key).opened_at.is_some())
-    );
+            .fail(&format!("{:?}", pool.sim.report(key).failure));
+    }
     let took = pool.sim.now() - began;
     pool.expect_answers(&[key], secs(120));
     pool.sim.run_for(secs(30));
@@ -63,7 +63,8 @@ fn connect_with_the_fallback_tries_ports_too() {
 /// Returns the time to connect to a pool of two, with and without further ports.
 fn times(seed: u64, config: &Config, link: &Link) -> [Duration; 2] {
     [true, false].map(|has_failover| {
-        let mut pool = Pool::with(seed, 2, config, 0.0, Sim::add_balancer);
+        let config = config.clone().with_connect_timeout(secs(120));
+        let mut pool = Pool::with(seed, 2, &config, 0.0, Sim::add_balancer);
         for server in &pool.servers {
             pool.sim.link(pool.client, *server, link.clone());
         }

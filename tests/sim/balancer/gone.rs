@@ -195,6 +195,23 @@ fn killed_server_of_a_pool_is_noticed_within_15_s() {
     }
 }
 
+#[test]
+fn killed_pool_is_noticed_by_its_icmp_errors() {
+    for (seed, config) in seeds(1, tier(2, 40)).zip(modes().iter().cycle()) {
+        for count in [1, 40] {
+            let mut pool = Pool::new(seed, 3, config);
+            let keys = pool.connect(count);
+            for server in &pool.servers {
+                pool.sim.limit_icmp(*server, secs(1));
+                pool.sim.kill(*server);
+            }
+            println!("{count} streams: {:.1?}", pool.request(&keys, secs(40)));
+            let is_gone = |it: &_| pool.sim.report(*it).failure == Some(CloseReason::Gone);
+            assert!(keys.iter().all(is_gone));
+        }
+    }
+}
+
 /// Each step also moves the flows of the other servers, as a new hash table does.
 #[test]
 fn rolling_replacement_ends_only_the_streams_of_the_replaced_server() {

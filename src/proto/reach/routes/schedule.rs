@@ -64,6 +64,8 @@ pub(in crate::reach) struct Schedule {
     carrier: usize,
     /// When the current round began, and how many came before it.
     round: (Time, u8),
+    /// How many trials have been due.
+    pub(super) trials: usize,
     /// No answer to a trial starts a search before this time.
     pub(super) earliest_search: Time,
     /// The route in use leads to another process, and a search has missed the server.
@@ -83,6 +85,7 @@ impl Schedule {
             fallback: (now + step + HEAD_START, 0),
             carrier: 0,
             round: (now, 0),
+            trials: 0,
             earliest_search: now,
             is_missed: false,
         }
@@ -197,7 +200,7 @@ impl Schedule {
             self.restart_trials(now);
         }
         self.trial_at.take_if(|at| *at <= now)?;
-        self.earliest_trial = now + self.step;
+        (self.earliest_trial, self.trials) = (now + self.step, self.trials + 1);
         if self.carrier == 0 {
             self.round.0 = now;
         }

@@ -33,7 +33,7 @@ use crate::wire::PacketNumber;
 
 /// If the balancer chooses evenly among up to 85 servers, so many ports miss a live one less than once in
 /// 100,000 searches.
-const PORTS_PER_SERVER: usize = 12;
+pub(super) const PORTS_PER_SERVER: usize = 12;
 /// The most ports of one search.
 const PORTS_MAX: usize = 1_024;
 /// The most ports that are open at once.
