@@ -16,10 +16,13 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         audit.follow(split);
         own.into_iter().for_each(|it| audit.record(it));
         let members = received.iter().map(|it| it.0).take(16).collect();
-        received.into_iter().for_each(|(id, it)| drop(audit.on_received(id, it)));
+        for (id, checksum) in received {
+            let _ = audit.on_received(id, checksum);
+        }
         let next = audit.compare(&members);
         let listed = Vec::from_iter(next.groups().flatten());
-        assert!(listed.iter().all(|id| listed.iter().filter(|it| *it == id).count() == 1));
+        let distinct = std::collections::BTreeSet::from_iter(&listed);
+        assert_eq!(distinct.len(), listed.len());
     }
     let _ = Audit::open(1, Some(bytes)).map(|mut it| it.unsaved(true));
     let Ok(theirs) = Schema::decode(bytes) else {

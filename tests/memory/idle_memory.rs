@@ -84,7 +84,10 @@ fn open_idle(connections: usize, congestion: Congestion, bytes_max: usize) -> [V
         let accepted = (0..connections).map(|_| listener.accept().expect("a client").0);
         // `collect` would allocate the whole list before the count begins.
         let mut servers = Vec::new();
-        accepted.inspect(echo_byte).for_each(|it| servers.push(it));
+        for stream in accepted {
+            echo_byte(&stream);
+            servers.push(stream);
+        }
         servers.shrink_to_fit();
         servers
     });

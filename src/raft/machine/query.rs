@@ -24,8 +24,11 @@ pub(crate) struct PassedQuery {
 pub(crate) struct Queries {
     /// Most programs never pass a query on, so the types are traced only on demand.
     types: LazyLock<Result<Bytes, String>>,
-    answer: fn(&dyn Machine, bool, &[u8]) -> Result<Option<Bytes>, CodecError>,
+    answer: AnswerEncoded,
 }
+
+/// Like [`answer`], with an encoded query and an encoded answer.
+type AnswerEncoded = fn(&dyn Machine, bool, &[u8]) -> Result<Option<Bytes>, CodecError>;
 
 /// Answers from a state of the version of `S`, if it `is_current`, or else from an earlier one if that
 /// is possible.
