@@ -216,9 +216,9 @@ fn a_removed_head_sets_its_uncommitted_writes_aside() {
     });
 }
 
-/// Each replica that decodes a state takes the last of these receivers, and hangs until its sender is
+/// The next replica that reads a snapshot takes this receiver, and hangs until the sender is
 /// dropped.
-static HANG: Mutex<Vec<mpsc::Receiver<()>>> = Mutex::new(Vec::new());
+static HANG: Mutex<Option<mpsc::Receiver<()>>> = Mutex::new(None);
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(from = "()")]
@@ -226,7 +226,7 @@ struct Hanging;
 
 impl From<()> for Hanging {
     fn from((): ()) -> Self {
-        let hang = HANG.lock().unwrap().pop();
+        let hang = HANG.lock().unwrap().take();
         let _ = hang.map(|it| it.recv());
         Hanging
     }
@@ -250,11 +250,10 @@ fn a_joiner_that_hangs_leaves_until_it_recovers() {
         let mut cluster = Cluster::<Hanging>::new(1).await;
         cluster.add([1]).await;
         let (release, hang) = mpsc::channel();
-        // The tail decodes the state first, for its checksum, and must not hang.
-        *HANG.lock().unwrap() = vec![hang, mpsc::channel().1];
+        *HANG.lock().unwrap() = Some(hang);
         cluster.lease = LEASE;
         cluster.launch(cluster.config(2)).await;
-        until(|| HANG.lock().unwrap().is_empty()).await;
+        until(|| HANG.lock().unwrap().is_none()).await;
         timeout(LEASE * 20, cluster.add([3])).await.unwrap();
         let hung = &cluster.nodes[&2];
         until(|| hung.status().problem == Some(Fault::Disk.to_string())).await;
