@@ -14,6 +14,9 @@ pub(crate) struct Outage {
     /// The time can be from 1s to 720h. A server cannot tell a killed client from a sleeping one
     /// whose NAT rejects packets, so it keeps the connection for the whole time, unless another
     /// client needs its place or a tunnel client starts again.
+    ///
+    /// What a tunnel has received from a peer that has died waits this long for a program that
+    /// takes none of it.
     #[arg(long = "outage", value_name = "TIME", default_value = "1h", value_parser = parse)]
     outage_time: Duration,
 }

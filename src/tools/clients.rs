@@ -42,6 +42,8 @@ struct Client {
     run: Option<u128>,
     /// When the peer was last known to be there. It may have been heard since.
     heard_at: Duration,
+    /// See [`Admitted::drop_on_removal`].
+    guard: Option<Box<dyn Send>>,
 }
 
 /// Keeps a connection in its [`Clients`] until it is dropped.
@@ -75,6 +77,7 @@ impl Clients {
             has_visitor: false,
             run: None,
             heard_at: self.start.elapsed(),
+            guard: None,
         };
         // Register before the check, so that a concurrent removal cannot miss the connection.
         self.open().insert(id, client);
@@ -100,15 +103,16 @@ impl Clients {
     }
 
     /// Resets the connections of a client's process with `code`, and returns their number. What they
-    /// have received can still be read.
+    /// have received can still be read, so they keep their places, and count as silent.
     pub fn end_run(&self, run: u128, code: u16) -> usize {
-        let mut open = self.open();
-        let of_run = open.by_id.iter().filter(|(_, it)| it.run == Some(run));
-        let ended = Vec::from_iter(of_run.map(|(id, _)| *id));
-        for client in ended.iter().filter_map(|id| open.remove(*id)) {
-            client.stream.abort(code);
+        let mut count = 0;
+        for client in self.open().by_id.values_mut() {
+            if client.run.take_if(|it| *it == run).is_some() {
+                client.stream.abort(code);
+                count += 1;
+            }
         }
-        ended.len()
+        count
     }
 
     fn end_if_removed(&self, stream: &Stream, peer: SocketAddr) -> bool {
@@ -194,6 +198,14 @@ impl Admitted {
     pub fn set_run(&self, run: u128) {
         if let Some(client) = self.clients.open().by_id.get_mut(&self.id) {
             client.run = Some(run);
+        }
+    }
+
+    /// Drops `guard` once the connection has lost its place or its key. A connection that has failed
+    /// already cannot learn that from a reset.
+    pub fn drop_on_removal(&self, guard: impl Send + 'static) {
+        if let Some(client) = self.clients.open().by_id.get_mut(&self.id) {
+            client.guard = Some(Box::new(guard));
         }
     }
 

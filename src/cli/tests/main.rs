@@ -21,6 +21,8 @@ mod cluster;
 #[cfg(unix)]
 mod control_plane;
 #[cfg(target_os = "linux")]
+mod dead_peer;
+#[cfg(target_os = "linux")]
 mod disk;
 mod files;
 #[cfg(target_os = "linux")]

@@ -109,7 +109,7 @@ pub(crate) fn until_reset(mut stream: &TcpStream) -> Vec<u8> {
 }
 
 /// Waits for a reset without reading.
-fn wait_for_error(stream: &TcpStream) {
+pub(crate) fn wait_for_error(stream: &TcpStream) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

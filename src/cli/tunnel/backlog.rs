@@ -1,45 +1,107 @@
-//! Tells whether a TCP socket still holds data for its peer, which a reset would discard.
+//! Tells how much data a TCP socket still holds, which a reset would discard.
 
 use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
-/// No event reports an ACK, so the socket is checked this often.
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// No event reports an ACK, so the socket is checked at intervals that double within this range.
+const CHECK_MIN: Duration = Duration::from_millis(10);
+const CHECK_MAX: Duration = Duration::from_secs(2);
 
-/// Waits until the peer has acknowledged everything, or nothing for `stall`. Only Linux tells, so
+/// Waits until the peer has acknowledged everything, or nothing for `limit`. Only Linux tells, so
 /// elsewhere this returns at once.
-pub(super) async fn drained(socket: &TcpStream, stall: Duration) {
-    let (mut last, mut since) = (None, Instant::now());
-    while let Some(left @ 1..) = queued(socket) {
+pub(super) async fn drained(socket: &TcpStream, limit: Duration) {
+    let (mut last, mut since, mut pause) = (None, Instant::now(), CHECK_MIN);
+    while let Some(left @ 1..) = queued(socket).or_else(|| has_unsent(socket).map(u32::from)) {
         if last.replace(left) != Some(left) {
             since = Instant::now();
-        } else if since.elapsed() >= stall {
+        } else if since.elapsed() >= limit {
             return;
         }
-        sleep(CHECK_INTERVAL).await;
+        sleep(pause).await;
+        pause = CHECK_MAX.min(pause * 2);
     }
 }
 
-/// Returns the memory that the socket's unacknowledged data takes.
+/// Returns the bytes that the socket's peer has not acknowledged. A FIN counts as one.
+///
+/// This asks sock_diag(7), because the socket libraries have no safe call for `SIOCOUTQ`.
 #[cfg(target_os = "linux")]
 pub(super) fn queued(socket: &TcpStream) -> Option<u32> {
-    use nix::{getsockopt_impl, libc, sockopt_impl};
+    use std::io::Read;
+    use std::net::SocketAddr;
 
-    const INDEX: usize = libc::SK_MEMINFO_WMEM_QUEUED as usize;
-    sockopt_impl!(
-        MemInfo,
-        GetOnly,
-        libc::SOL_SOCKET,
-        libc::SO_MEMINFO,
-        [u32; INDEX + 1]
-    );
-    let info = nix::sys::socket::getsockopt(socket, MemInfo).ok()?;
-    Some(info[INDEX])
+    use nix::libc;
+
+    const SOCK_DIAG_BY_FAMILY: u16 = 20;
+    const REQUEST_BYTES: u32 = 72;
+    /// The offsets of `nlmsg_type`, of the peer's port and of `idiag_wqueue` in the response.
+    const OFFSETS: [usize; 3] = [4, 22, 76];
+
+    let (local, peer) = (socket.local_addr().ok()?, socket.peer_addr().ok()?);
+    let parts = |address| match address {
+        SocketAddr::V4(it) => (libc::AF_INET, u128::from(it.ip().to_bits()) << 96, 0),
+        SocketAddr::V6(it) => (libc::AF_INET6, it.ip().to_bits(), it.scope_id()),
+    };
+    let ((family, source, _), (_, destination, interface)) = (parts(local), parts(peer));
+    // This is an `nlmsghdr` and an `inet_diag_req_v2`, for any state and without a cookie.
+    let request = [
+        &REQUEST_BYTES.to_ne_bytes()[..],
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+        &(libc::NLM_F_REQUEST as u16).to_ne_bytes(),
+        &[0; 8],
+        &[family as u8, libc::IPPROTO_TCP as u8, 0, 0],
+        &[0xff; 4],
+        &local.port().to_be_bytes(),
+        &peer.port().to_be_bytes(),
+        &source.to_be_bytes(),
+        &destination.to_be_bytes(),
+        &interface.to_ne_bytes(),
+        &[0xff; 8],
+    ];
+    let (kind, protocol) = (socket2::Type::DGRAM.nonblocking(), libc::NETLINK_SOCK_DIAG);
+    let kernel = socket2::Socket::new(libc::AF_NETLINK.into(), kind, Some(protocol.into())).ok()?;
+    kernel.send(&request.concat()).ok()?;
+    let mut response = [0; 128];
+    let len = (&kernel).read(&mut response).ok()?;
+    let [kind, port, bytes] = OFFSETS.map(|at| response[..len].get(at..).unwrap_or_default());
+    // If the connection has just closed, the response may describe its listener.
+    let is_own = kind.starts_with(&SOCK_DIAG_BY_FAMILY.to_ne_bytes())
+        && port.starts_with(&peer.port().to_be_bytes());
+    is_own.then_some(u32::from_ne_bytes(*bytes.first_chunk()?))
+}
+
+/// Returns whether the socket has data that it has not sent, for a kernel without sock_diag(7).
+#[cfg(target_os = "linux")]
+fn has_unsent(socket: &TcpStream) -> Option<bool> {
+    use std::os::fd::AsFd;
+
+    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+    let options = socket2::SockRef::from(socket);
+    options.set_tcp_notsent_lowat(1).ok()?;
+    let mut polled = [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)];
+    Some(poll(&mut polled, PollTimeout::ZERO) != Ok(1))
 }
 
 #[cfg(not(target_os = "linux"))]
 pub(super) fn queued(_: &TcpStream) -> Option<u32> {
     None
+}
+
+#[cfg(not(target_os = "linux"))]
+fn has_unsent(_: &TcpStream) -> Option<bool> {
+    None
+}
+
+/// Returns the bytes that the socket has received, and that have not been read.
+#[cfg(unix)]
+pub(super) fn unread(socket: &TcpStream) -> u64 {
+    rustix::io::ioctl_fionread(socket).unwrap_or(0)
+}
+
+#[cfg(not(unix))]
+pub(super) fn unread(_: &TcpStream) -> u64 {
+    0
 }

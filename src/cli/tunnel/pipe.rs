@@ -2,8 +2,8 @@
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
-use std::net::Shutdown;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::net::{Shutdown, SocketAddr};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use aqueduct::tokio::Stream;
@@ -11,11 +11,13 @@ use aqueduct::{CloseReason, Delivered};
 use socket2::SockRef;
 use tokio::io::{Interest, Ready};
 use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::backlog;
 use super::loopback::Throttle;
-use crate::clients::{KEY_REMOVED, KEY_REMOVED_TEXT};
+use crate::clients::{Admitted, KEY_REMOVED, KEY_REMOVED_TEXT};
+use crate::error::log;
 use crate::transport::reason;
 
 /// The code with which a tunnel server resets a stream when it has too many connections.
@@ -37,14 +39,24 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// After one stream is reset, the data already received from it is still forwarded to the other
 /// stream. If forwarding makes no progress for this long, the rest of the data is dropped.
 const STALL: Duration = Duration::from_secs(2);
-/// The same if the other end of the tunnel has died. Its program did not ask for a reset, and may
-/// count on the data that was acknowledged.
-const STALL_AFTER_DEATH: Duration = Duration::from_secs(60);
 
 /// Copies data between the two streams until both directions have ended. Both streams are reset if
 /// an error occurs, or if this process exits before the copying is finished.
 pub(super) async fn join(local: TcpStream, remote: Stream) -> io::Result<()> {
-    carry(local, remote).await.or_else(unless_routine)
+    let carried = carry(local, remote, std::future::pending()).await;
+    carried.or_else(unless_routine)
+}
+
+/// Like [`join`], for a server. The data of a dead client waits only while it keeps its place.
+pub(super) async fn join_admitted(
+    local: TcpStream,
+    remote: Stream,
+    admitted: &Admitted,
+) -> io::Result<()> {
+    let (guard, removed) = oneshot::channel::<()>();
+    admitted.drop_on_removal(guard);
+    let carried = carry(local, remote, async { _ = removed.await }).await;
+    carried.or_else(unless_routine)
 }
 
 /// Applications often reset their connections, so that does not count as a tunnel error. A local
@@ -63,31 +75,45 @@ pub(super) fn unless_routine(error: io::Error) -> io::Result<()> {
     if is_routine { Ok(()) } else { Err(error) }
 }
 
-async fn carry(local: TcpStream, remote: Stream) -> io::Result<()> {
+async fn carry(
+    local: TcpStream,
+    remote: Stream,
+    removed: impl Future<Output = ()>,
+) -> io::Result<()> {
     local.set_zero_linger()?;
     local.set_nodelay(true)?;
     // The other program's keep-alive reaches only the tunnel, so a vanished host would keep its place.
     SockRef::from(&local).set_keepalive(true)?;
     remote.set_zero_linger()?;
     let (state, throttle) = (State::default(), Throttle::new(&local, &remote)?);
-    let [local_has_fin, remote_has_fin] = &<[AtomicBool; 2]>::default();
+    let [inbound, outbound] = &<[Flow; 2]>::default();
+    let (program, peer) = (local.peer_addr().ok(), remote.peer_addr().ok());
+    let _losses = (
+        Loss([peer, program], || {
+            inbound.left_for_program(&remote, &local)
+        }),
+        Loss([program, peer], || outbound.left_for_peer(&local, &remote)),
+    );
     let copy = async {
         let result = tokio::select! {
-            result = state.direction(&local, (&remote, remote_has_fin), throttle) => result,
-            result = state.direction(&remote, (&local, local_has_fin), None) => result,
+            result = state.direction(&local, (&remote, outbound), throttle) => result,
+            result = state.direction(&remote, (&local, inbound), None) => result,
         };
-        if result.is_err() && has_died(&remote) {
-            backlog::drained(&local, STALL_AFTER_DEATH).await;
+        // A write that has stalled for the whole limit has left some of its data.
+        if result.is_err() && has_died(&remote) && inbound.held.load(Relaxed) == 0 {
+            backlog::drained(&local, remote.stall_limit()).await;
         }
         result
     };
     let result = tokio::select! {
         result = copy => result,
-        never = discard_after_death(&local, &remote) => match never {},
+        never = discard_after_death(&local, &remote, outbound) => match never {},
+        // A connection that was alive has been reset instead, which limits its wait.
+        true = async { removed.await; has_died(&remote) } => Err(ErrorKind::ConnectionReset.into()),
     };
     if let Err(error) = result {
         // A complete stream ends as if its sender had closed it. Any other must end with a reset.
-        if has_died(&remote) && local_has_fin.load(Relaxed) {
+        if has_died(&remote) && inbound.has_fin.load(Relaxed) {
             SockRef::from(&local).set_linger(None)?;
         }
         let mut acked = None;
@@ -102,7 +128,6 @@ async fn carry(local: TcpStream, remote: Stream) -> io::Result<()> {
         return Err(explain(Some(&remote), error));
     }
     SockRef::from(&local).set_linger(None)?;
-    drop(local);
     // Wait for the peer's ACK, so that the connection counts toward `--max-connections` until its
     // data is delivered.
     remote.wait_delivered(Delivered::Acked).await?;
@@ -115,12 +140,12 @@ fn has_died(remote: &Stream) -> bool {
 }
 
 /// Reads what the program writes for a dead peer, because it may not read while its write blocks.
-async fn discard_after_death(local: &TcpStream, remote: &Stream) -> Infallible {
+async fn discard_after_death(local: &TcpStream, remote: &Stream, flow: &Flow) -> Infallible {
     if remote.failed().await.is_ok() && has_died(remote) {
         while local.readable().await.is_ok() {
             tokio::task::coop::consume_budget().await;
             match local.try_read_buf(&mut Vec::with_capacity(BUFFER_BYTES)) {
-                Ok(1..) => {}
+                Ok(len @ 1..) => _ = flow.held.fetch_add(len, Relaxed),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 _ => break,
             }
@@ -163,6 +188,55 @@ pub(super) fn explain(remote: Option<&Stream>, error: io::Error) -> io::Error {
     io::Error::new(ErrorKind::ConnectionRefused, why)
 }
 
+/// One direction of a connection.
+#[derive(Default)]
+struct Flow {
+    /// The bytes that were read, but not written.
+    held: AtomicUsize,
+    /// Whether the end of the stream was passed on.
+    has_fin: AtomicBool,
+}
+
+impl Flow {
+    /// Returns the bytes that closing `local` now would keep from a program that is still connected.
+    fn left_for_program(&self, remote: &Stream, local: &TcpStream) -> u64 {
+        if local.peer_addr().is_err() {
+            return 0;
+        }
+        let is_reset = SockRef::from(local).linger().is_ok_and(|it| it.is_some());
+        let queued = is_reset.then(|| backlog::queued(local)).flatten();
+        let queued = (queued.unwrap_or(0)).saturating_sub(self.has_fin.load(Relaxed).into());
+        remote.info().bytes_unread + self.held.load(Relaxed) as u64 + u64::from(queued)
+    }
+
+    /// Returns the bytes that the peer has not acknowledged, unless it has refused them by a reset.
+    fn left_for_peer(&self, local: &TcpStream, remote: &Stream) -> u64 {
+        if let Some(CloseReason::Reset(_) | CloseReason::ReadSideGone) = remote.failure() {
+            return 0;
+        }
+        let info = remote.info();
+        let unacked = info.bytes_written.saturating_sub(info.bytes_acked);
+        backlog::unread(local) + unacked + self.held.load(Relaxed) as u64
+    }
+}
+
+/// Logs what one direction leaves undelivered, from the first address for the second. It does so
+/// when it is dropped, because the end of a drain cancels the connection's task.
+struct Loss<F: Fn() -> u64>([Option<SocketAddr>; 2], F);
+
+impl<F: Fn() -> u64> Drop for Loss<F> {
+    fn drop(&mut self) {
+        if let bytes @ 1.. = self.1() {
+            let name =
+                |it: Option<SocketAddr>| it.map_or("a lost peer".into(), |it| it.to_string());
+            let [from, to] = self.0.map(name);
+            log(format_args!(
+                "warning: dropped {bytes} bytes from {from} for {to}"
+            ));
+        }
+    }
+}
+
 /// The state shared by the two directions of a connection.
 #[derive(Default)]
 struct State {
@@ -173,11 +247,11 @@ struct State {
 
 impl State {
     /// Copies data from `from` to `to`. Returns once both directions of the connection have ended,
-    /// or `from` has failed. Sets `has_fin` once it has passed on the end of the stream.
+    /// or `from` has failed.
     async fn direction<To: Socket>(
         &self,
         from: &impl Socket,
-        (to, has_fin): (&To, &AtomicBool),
+        (to, flow): (&To, &Flow),
         mut throttle: Option<Throttle<'_>>,
     ) -> io::Result<()> {
         let written = loop {
@@ -191,12 +265,16 @@ impl State {
                 Ok(0) if self.write_has_failed.load(Relaxed) => {
                     return Err(ErrorKind::ConnectionReset.into());
                 }
-                Ok(0) => break to.shutdown_write().map(|()| has_fin.store(true, Relaxed)),
-                Ok(_) => {}
+                Ok(0) => {
+                    break to
+                        .shutdown_write()
+                        .map(|()| flow.has_fin.store(true, Relaxed));
+                }
+                Ok(len) => _ = flow.held.fetch_add(len, Relaxed),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
                 Err(error) => return Err(error),
             }
-            if let Err(error) = write_all(from, to, &data).await? {
+            if let Err(error) = write_all(from, (to, flow), &data).await? {
                 break Err(error);
             }
             if let Some(throttle) = &mut throttle {
@@ -221,13 +299,16 @@ impl State {
 /// if waiting for `to` to become writable fails.
 async fn write_all(
     from: &impl Socket,
-    to: &impl Socket,
+    (to, flow): (&impl Socket, &Flow),
     mut data: &[u8],
 ) -> io::Result<io::Result<()>> {
     while !data.is_empty() {
         tokio::task::coop::consume_budget().await;
         match to.try_write(data) {
-            Ok(len) => data = &data[len..],
+            Ok(len) => {
+                flow.held.fetch_sub(len, Relaxed);
+                data = &data[len..];
+            }
             Err(error) if error.kind() == ErrorKind::WouldBlock => tokio::select! {
                 ready = to.ready(Interest::WRITABLE) => ready.map(drop)?,
                 () = async { _ = from.failed().await; to.stalled(from.stall_limit()).await } => {
@@ -286,6 +367,7 @@ impl Socket for TcpStream {
     }
 
     async fn stalled(&self, limit: Duration) {
+        // The socket becomes writable only after a third of its buffer has left.
         let mut before = None;
         while before.replace(backlog::queued(self)) != before {
             sleep(limit).await;
@@ -325,12 +407,12 @@ impl Socket for Stream {
         error.get_ref().is_some()
     }
 
+    /// The program of a dead peer did not ask for a reset, and may count on the data that was
+    /// acknowledged. A slow reader's window stays closed until it has read hundreds of kilobytes,
+    /// so that data waits as long as it would for a silent peer, which `--outage` sets.
     fn stall_limit(&self) -> Duration {
-        if has_died(self) {
-            STALL_AFTER_DEATH
-        } else {
-            STALL
-        }
+        let outage = self.user_timeout().ok().flatten();
+        outage.filter(|_| has_died(self)).unwrap_or(STALL)
     }
 }
 

@@ -91,10 +91,11 @@ impl Port {
         let id = id.ok_or_else(|| failed("no client serves this port"))?;
         let accepted = timeout(ACCEPT_TIMEOUT, receiver).await;
         self.remove(id);
-        let (remote, _admitted) = accepted
+        let (remote, admitted) = accepted
             .map_err(|_| failed("the client did not respond"))?
             .map_err(|_| failed("the client refused the connection, or is gone"))?;
-        pipe::join(local, remote).await.map_err(Error::lost)
+        let joined = pipe::join_admitted(local, remote, &admitted).await;
+        joined.map_err(Error::lost)
     }
 
     /// Hands `remote` to the TCP connection with `id`. Drops it if that no longer waits.

@@ -172,7 +172,7 @@ impl Services {
                 let connected = self.target(&name, &remote)?.connect().await;
                 let mut local = connected.inspect_err(|_| remote.abort(pipe::NO_TARGET))?;
                 match self.introduce(&name, &remote, peer, &mut local).await {
-                    Ok(()) => pipe::join(local, remote).await,
+                    Ok(()) => pipe::join_admitted(local, remote, &admitted).await,
                     failed => failed,
                 }
             }
