@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use aqueduct::Config;
 use aqueduct_net::names::Name;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -15,9 +16,13 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The delay between the starts of two attempts (RFC 8305 s5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Starts the first lookup of a `HOST:PORT` that is resolved for each connection.
-pub(crate) fn name(text: &str) -> Name {
-    let name = Name::new(text, |name, why| {
+/// Returns the `HOST:PORT` of a server, which is resolved for each connection. It keeps its last
+/// addresses only if `config` makes the server prove its key, because another host may have them.
+pub(crate) fn name(text: &str, config: &Config) -> Name {
+    if !config.is_secure() {
+        return Name::new(text);
+    }
+    let name = Name::remembering(text, |name, why| {
         log(format_args!(
             "warning: cannot resolve {name}: {why}; using its last addresses"
         ));
@@ -26,7 +31,7 @@ pub(crate) fn name(text: &str) -> Name {
     name
 }
 
-/// Returns the addresses of `name`, or its last ones while the resolver fails or hangs.
+/// Returns the addresses of `name`, or any last ones that it keeps while the resolver fails or hangs.
 pub(crate) async fn resolve(name: &Name) -> Result<Vec<SocketAddr>, Error> {
     name.resolve_within(LOOKUP_TIMEOUT).await.map_err(|why| {
         let text = format!("cannot resolve {}: {why}", name.as_str());

@@ -1,4 +1,7 @@
-//! Resolves a name for each connection, and outlasts a resolver that fails or hangs.
+//! Resolves a name for each connection, and can outlast a resolver that fails or hangs.
+//!
+//! A failed lookup may also mean that the name is gone, and that another host has its address. The
+//! last addresses therefore suit only a peer that must prove who it is before it gets any data.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -15,7 +18,7 @@ use crate::tokio::resolvable;
 /// The most names that are remembered. Peers supply them.
 const NAMES_MAX: usize = 256;
 
-/// The names of a cluster's nodes.
+/// The names of a cluster's nodes, each of which must show that it belongs to the cluster.
 #[derive(Default, Debug)]
 pub struct Names(Mutex<BTreeMap<String, Name>>);
 
@@ -27,17 +30,18 @@ impl Names {
             names.pop_first();
         }
         let entry = names.entry(text.to_owned());
-        let name = entry.or_insert_with(|| Name::new(text, |_, _| ()));
+        let name = entry.or_insert_with(|| Name::remembering(text, |_, _| ()));
         name.clone()
     }
 }
 
-/// A `HOST:PORT`, and the addresses from its last successful lookup. Clones share them.
+/// A `HOST:PORT`, and the result of its lookups. Clones share that.
 #[derive(Clone, Debug)]
 pub struct Name {
     text: Arc<str>,
     state: watch::Sender<Lookups>,
-    warn: fn(&str, &io::Error),
+    /// Only a name that keeps its last addresses has this.
+    warn: Option<fn(&str, &io::Error)>,
 }
 
 #[derive(Default, Debug)]
@@ -50,10 +54,20 @@ struct Lookups {
 }
 
 impl Name {
-    /// Creates a name. `warn` gets it and the error whenever its lookups begin to fail.
-    pub fn new(text: &str, warn: fn(&str, &io::Error)) -> Self {
-        let (text, state) = (text.into(), watch::Sender::default());
+    /// Creates a name that has no last addresses, so that each call gets the resolver's response.
+    pub fn new(text: &str) -> Self {
+        let (text, state, warn) = (text.into(), watch::Sender::default(), None);
         Name { text, state, warn }
+    }
+
+    /// Creates a name that keeps the addresses from its last successful lookup. `warn` gets the name
+    /// and the error whenever its lookups begin to fail.
+    pub fn remembering(text: &str, warn: fn(&str, &io::Error)) -> Self {
+        let warn = Some(warn);
+        Name {
+            warn,
+            ..Name::new(text)
+        }
     }
 
     /// Returns `HOST:PORT`.
@@ -72,7 +86,7 @@ impl Name {
     /// call has no response yet.
     ///
     /// # Errors
-    /// If the lookup fails, and no earlier one succeeded.
+    /// If the lookup fails, and there are no last addresses.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -102,7 +116,7 @@ impl Name {
         let finished = async {
             _ = changes.wait_for(|it| it.running_since != Some(began)).await;
         };
-        let is_known = !self.state.borrow().addresses.is_empty();
+        let is_known = self.warn.is_some() && !self.state.borrow().addresses.is_empty();
         match limit.and_then(|it| began.checked_add(it)) {
             Some(deadline) if is_known => _ = timeout_at(deadline, finished).await,
             _ => finished.await,
@@ -148,8 +162,12 @@ impl Name {
                 Ok(_) => io::Error::new(ErrorKind::NotFound, "it has no address"),
                 Err(error) => error,
             };
-            if state.error.is_none() && !state.addresses.is_empty() {
-                (self.warn)(&self.text, &error);
+            match self.warn {
+                None => state.addresses.clear(),
+                Some(warn) if state.error.is_none() && !state.addresses.is_empty() => {
+                    warn(&self.text, &error);
+                }
+                Some(_) => {}
             }
             state.error = Some(error);
         });

@@ -33,7 +33,9 @@ pub trait Resolve: Send + Sync {
     /// Returns the addresses in order of preference.
     ///
     /// # Errors
-    /// If the lookup fails. A pool then uses the last addresses, and retries later.
+    /// If the lookup fails. A pool retries later. Meanwhile it uses the last addresses, but only if
+    /// the server must identify itself: in secure mode, or by the `cluster` or `expect_node` of the
+    /// pool's `Hello`.
     fn resolve(&self) -> io::Result<Vec<SocketAddr>>;
 }
 
@@ -68,7 +70,7 @@ pub mod tokio {
         /// Returns the addresses, in the order in which to try them.
         ///
         /// # Errors
-        /// If the lookup fails. A pool then uses the last addresses, and retries later.
+        /// If the lookup fails. A pool then acts as for [`crate::discovery::Resolve::resolve`].
         ///
         /// # Cancel safety
         /// Dropping the future abandons the lookup and leaves no state behind.

@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use crate::namespace::{add_address, enter, set_addresses, set_firewall};
-use crate::process::{CLIENT, SERVER, Sandbox};
-use crate::tunnel::{open_through, pass};
+use crate::process::{CLIENT, SERVER, Sandbox, TIMEOUT};
+use crate::tunnel::{open_through, pass, until_reset};
 
 /// Less than any timeout of one address or one lookup.
 const SOON: Duration = Duration::from_millis(4_500);
@@ -130,28 +130,28 @@ fn an_address_may_name_its_zone() {
 }
 
 #[test]
-fn tunnel_keeps_last_addresses_while_resolver_fails() {
+fn tunnel_client_with_keys_keeps_last_addresses_while_resolver_fails() {
     if !enter() {
         return;
     }
     set_addresses(&["127.0.0.1"]);
     let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:80").unwrap());
-    let (server, _) = sandbox.serve("tunnel serve 127.0.0.1:4000 --to server.test:80 --insecure");
-    let connect = "tunnel connect server.test:4000 --insecure";
+    let serve = |host| sandbox.serve(&format!("tunnel serve {host}:4000 --to {host}:80 {SERVER}"));
+    let _server = serve("127.0.0.1");
+    let connect = format!("tunnel connect server.test:4000 {CLIENT}");
     let (client, entrance) = sandbox.serve(&format!("{connect} --listen 127.0.0.1:0"));
     open_through(entrance, &target);
 
     set_addresses(&[]);
     open_through(entrance, &target);
     client.wait_for("using its last addresses");
-    server.wait_for("using its last addresses");
     let unresolved = sandbox.run(&format!("{connect} --stdio"));
     unresolved.expect(6, "cannot resolve server.test:4000");
 
     // A new address takes effect as soon as the resolver works.
     set_addresses(&["127.0.0.2"]);
     let moved = TcpListener::bind("127.0.0.2:80").unwrap();
-    let _server = sandbox.serve("tunnel serve 127.0.0.2:4000 --to 127.0.0.2:80 --insecure");
+    let _server = serve("127.0.0.2");
     open_through(entrance, &moved);
 
     let _hung_resolver = UdpSocket::bind("127.0.0.1:53").unwrap();
@@ -160,6 +160,38 @@ fn tunnel_keeps_last_addresses_while_resolver_fails() {
     let ends = Vec::from_iter((0..20).map(|_| open_through(entrance, &moved)));
     assert!(start.elapsed() < SOON);
     pass(&ends[0][0], &ends[0][1], 1_000);
+}
+
+#[test]
+fn peer_that_proves_nothing_gets_no_data_once_its_name_is_gone() {
+    if !enter() {
+        return;
+    }
+    let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:80").unwrap());
+    for (port, server, to, keys) in [
+        (4000, "127.0.0.1", "server.test", [SERVER, CLIENT]),
+        (4001, "server.test", "127.0.0.1", ["--insecure"; 2]),
+    ] {
+        set_addresses(&["127.0.0.1"]);
+        let ends = [
+            format!("serve 127.0.0.1:{port} --to {to}:80 {}", keys[0]),
+            format!("connect {server}:{port} --listen 127.0.0.1:0 {}", keys[1]),
+        ]
+        .map(|it| sandbox.serve(&format!("tunnel {it}")));
+        open_through(ends[1].1, &target);
+
+        set_addresses(&[]);
+        let near = TcpStream::connect(ends[1].1).unwrap();
+        near.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let resolver = &ends[usize::from(server == "server.test")].0;
+        let line = resolver.wait_for("cannot resolve server.test");
+        assert!(!line.contains("last addresses"), "{line}");
+        until_reset(&near);
+
+        // The target's next connection is the one that was opened after the name had returned.
+        set_addresses(&["127.0.0.1"]);
+        open_through(ends[1].1, &target);
+    }
 }
 
 #[test]

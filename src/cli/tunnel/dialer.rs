@@ -51,7 +51,7 @@ impl Dialer {
             .max(descriptors / DESCRIPTORS_PER_OWN_SOCKET)
             .clamp(1, Semaphore::MAX_PERMITS);
         Dialer {
-            server: dial::name(&server),
+            server: dial::name(&server, &config),
             run,
             own_sockets: Semaphore::new(own_sockets),
             shared: Arc::new(Shared {

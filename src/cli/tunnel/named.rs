@@ -61,7 +61,7 @@ pub(super) fn files(text: &str) -> Result<Named<Vec<PathBuf>>, &'static str> {
 pub(super) fn targets(flags: Vec<Named<String>>) -> Result<BTreeMap<ServiceName, Target>, Error> {
     let mut targets = BTreeMap::new();
     for Named { name, value } in flags {
-        let target = Target(dial::name(&value));
+        let target = Target(Name::new(&value));
         if targets.insert(name.clone(), target).is_some() {
             let text = format!("there is more than one --to {name}");
             return Err(Error::new(Code::Usage, text));
@@ -70,7 +70,7 @@ pub(super) fn targets(flags: Vec<Named<String>>) -> Result<BTreeMap<ServiceName,
     Ok(targets)
 }
 
-/// A TCP server to which this side connects.
+/// A TCP server to which this side connects. It proves nothing, so its name has no last addresses.
 #[derive(Clone)]
 pub(super) struct Target(Name);
 

@@ -120,6 +120,11 @@ impl Hello {
         assert!(self.is_valid(), "a HELLO with values out of range");
     }
 
+    /// Returns whether the peer must name a certain cluster or node.
+    pub(crate) fn restricts_peer(&self) -> bool {
+        self.cluster != 0 || !self.expect_node.is_empty()
+    }
+
     /// Checks the peer's HELLO against this one.
     ///
     /// # Errors

@@ -130,3 +130,35 @@ fn pool_enforces_timeouts_and_peer_identity() {
         });
     });
 }
+
+#[test]
+fn pool_uses_last_addresses_only_for_a_server_that_identifies_itself() {
+    /// Finds its address once.
+    struct Deleted(Mutex<Option<SocketAddr>>);
+
+    impl Resolve for Deleted {
+        fn resolve(&self) -> std::io::Result<Vec<SocketAddr>> {
+            let address = self.0.lock().expect("no panic").take();
+            Ok(vec![address.ok_or(std::io::ErrorKind::NotFound)?])
+        }
+    }
+
+    for cluster in [0, 7] {
+        let hello = Hello {
+            cluster,
+            ..Hello::default()
+        };
+        let echo = |_: &CallCx, body: Bytes| Ok(body);
+        let server = Arc::new(RpcServer::new(hello.clone(), ServerConfig::default(), echo));
+        let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+        let name = Deleted(Mutex::new(listener.local_addr().ok()));
+        let serving = server.clone();
+        std::thread::spawn(move || serving.serve(&listener));
+        let config = PoolConfig::fail_fast(aqueduct::msg::ClientConfig::default(), 1);
+        let pool = Pool::to(name, Config::default(), hello, config);
+        let call = |class| pool.call(class, 1, "data".into(), &CallOptions::default());
+        assert_eq!(call(A).expect("the name exists"), "data");
+        // Another class needs another connection.
+        assert_eq!(call(Class::BULK).is_ok(), cluster != 0);
+    }
+}

@@ -145,7 +145,7 @@ impl Pool {
         // name may resolve to another address.
         let timeout = config.attempt_timeout(stream.connect_timeout());
         let stream = stream.with_connect_timeout(timeout);
-        let last = LastAddresses::default();
+        let last = LastAddresses::new(stream.is_secure() || hello.restricts_peer());
         let connect = move |_| Stream::connect_with(&last.update(target.resolve())?[..], &stream);
         Pool::with(connect, hello, config)
     }

@@ -193,7 +193,7 @@ impl Pool {
         // Limit the duration of a connection attempt. By the time its caller stops waiting, the
         // name may resolve to another address.
         let timeout = config.attempt_timeout(stream.connect_timeout());
-        let last = LastAddresses::default();
+        let last = LastAddresses::new(stream.is_secure() || hello.restricts_peer());
         let known = Arc::new((target, last, stream.with_connect_timeout(timeout)));
         let connect = move |_| {
             let known = known.clone();
