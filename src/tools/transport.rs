@@ -53,7 +53,7 @@ impl Server {
     /// Fails if the peer has announced another kind. A server that uses the library announces none.
     pub fn check(self, stream: &Stream) -> io::Result<()> {
         let (found, name) = match stream.datagram_len_max() {
-            Some(2..=63) => (Server::Tunnel, "tunnel serve"),
+            Some(2 | 3) => (Server::Tunnel, "tunnel serve"),
             Some(64) => (Server::Receive, "receive"),
             Some(65) => (Server::Perf, "perf serve"),
             _ => return Ok(()),

@@ -159,3 +159,22 @@ fn tunnel_client_reaches_a_library_server() {
         exchange(&program, &listener.accept().unwrap().0);
     }
 }
+
+#[test]
+fn program_with_a_small_datagram_limit_is_not_taken_for_a_tunnel() {
+    let (sandbox, (target, to)) = (Sandbox::new(), target());
+    let (_server, udp) = sandbox.serve(&format!("tunnel serve 127.0.0.1:0 --to {to} --insecure"));
+    for limit in [0, 1, 4, 48, 63, 66] {
+        let config = Config::new().with_datagram_max(limit);
+        let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
+        let program = listener.local_addr().unwrap();
+        let mut client = sandbox.start(&format!("tunnel connect {program} --stdio --insecure"));
+        (client.child.stdin.take().unwrap().write_all(b"data")).unwrap();
+        let received = std::io::read_to_string(listener.accept().unwrap().0);
+        assert_eq!(received.unwrap(), "data", "{limit}");
+        client.finish().expect(0, "");
+
+        let stream = Stream::connect_with(udp, &config).unwrap();
+        assert_eq!(deliver(&stream, b"data", &target), b"data", "{limit}");
+    }
+}

@@ -2,17 +2,18 @@
 //! (`docs/spec/TUNNEL.md`).
 //!
 //! Version 1 carries only the program's bytes, so nothing in the stream can announce a later one.
-//! A tunnel sends no datagrams, and announces its version as the largest datagram that it accepts.
+//! A tunnel sends no datagrams, and announces itself by the largest datagram that it accepts.
 
 use std::fmt;
 use std::ops::RangeInclusive;
 
-/// The highest version that this side supports.
+/// The datagram limit that this side announces. Programs choose limits too, so a later version must
+/// not take a further one.
 pub(super) const VERSION: u16 = 3;
 /// The first version whose requests can have a [`RunId`].
 const VERSION_WITH_RUNS: u8 = 3;
 /// The datagram limits that announce a version with requests. Any other limit means version 1.
-pub(super) const VERSIONS: RangeInclusive<usize> = 2..=63;
+pub(super) const VERSIONS: RangeInclusive<usize> = 2..=3;
 /// The size of the preface, the version and the length of the body.
 pub(super) const HEADER: usize = PREFACE.len() + 2;
 
