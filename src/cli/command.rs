@@ -133,7 +133,8 @@ pub(crate) enum Command {
     Dissector,
 }
 
-pub(crate) fn definition() -> clap::Command {
+/// Returns the subcommands and their flags.
+pub fn definition() -> clap::Command {
     add_network_flags(Command::command())
 }
 

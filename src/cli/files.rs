@@ -9,12 +9,12 @@ use glob::MatchOptions;
 
 use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error, log};
-use crate::interrupt::Interrupt;
 use crate::keys::{ClientKeys, ServerKeys};
 use crate::metrics::Metrics;
 use crate::outage::Outage;
 use crate::pattern::{Glob, any_of};
 use crate::pool::Pool;
+use crate::signals;
 use crate::tcp::{ClientTcp, ServerTcp};
 use crate::transfer::failure::Failure;
 use crate::transfer::inbox::Inbox;
@@ -26,8 +26,8 @@ use crate::transport::{self, Listener, Server};
 
 /// How long the last frames may take to reach the peer when the process ends.
 const DRAIN: Duration = Duration::from_secs(2);
-/// The same for a receiver that was told to stop. Its successor waits for the port meanwhile.
-const STOP_DRAIN: Duration = Duration::from_millis(200);
+/// The last line of a transfer that a signal ends.
+const INTERRUPTED: &str = "error: interrupted";
 /// The time before and between keep-alive probes. It is short, so that a receiver can soon tell a
 /// killed sender from an idle one.
 const PROBE: Duration = Duration::from_secs(2);
@@ -190,7 +190,7 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
     }
     let addresses = resolve(&resolvable(&to))?;
     let sender = Sender {
-        interrupt: interrupt()?,
+        interrupt: signals::interrupt(INTERRUPTED)?,
         terminal: Terminal::default(),
     };
     crate::slow::watch(sender.terminal.clone()).map_err(Error::other)?;
@@ -214,7 +214,9 @@ pub(crate) fn send(options: &SendOptions) -> Result<(), Error> {
             "with --resume, files that the receiver already has are accepted if they are identical",
         );
     }
-    transport::drain(DRAIN);
+    if !sender.interrupt.is_requested() {
+        transport::drain(DRAIN);
+    }
     Ok(result?)
 }
 
@@ -242,15 +244,16 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
         .server(options.pool.apply(options.tcp.apply(config)), PROBE, PROBE);
     let config = Server::Receive.announce(config);
     transport::configure(config.clone());
+    let once = options.once || options.stdout;
     let receiver = Receiver {
         destination: match options.into {
             Some(path) => Destination::Inbox(Inbox::create(path, options.force)?),
             None => Destination::stdout(),
         },
-        interrupt: interrupt()?,
+        interrupt: signals::interrupt(if once { INTERRUPTED } else { "stopped" })?,
         terminal,
     };
-    let (_metrics, once) = (options.metrics.start()?, options.once || options.stdout);
+    let _metrics = options.metrics.start()?;
     if !once {
         let logger = receiver.terminal.clone();
         crate::silence::watch(move |line| logger.problem(line))?;
@@ -275,21 +278,12 @@ pub(crate) fn receive(options: ReceiveOptions) -> Result<(), Error> {
         // A signal is the normal end of a server. Each transfer that it cut short has its own line.
         Err(Failure::Interrupted) if !once => {
             log("stopped");
-            aqueduct::set_exit_drain(STOP_DRAIN);
             Err(Error::new(Code::Interrupted, ""))
         }
+        Err(Failure::Interrupted) => Err(Failure::Interrupted.into()),
         result => {
             transport::drain(DRAIN);
             Ok(result?)
         }
     }
-}
-
-fn interrupt() -> Result<Interrupt, Error> {
-    Interrupt::install().map_err(|error| {
-        Error::new(
-            Code::Other,
-            format!("cannot start a thread for Ctrl-C: {error}"),
-        )
-    })
 }

@@ -1,5 +1,5 @@
-//! The `aqueduct` command, which `docs/CLI.md` describes. This library exists only for the fuzzer,
-//! and has no stable API.
+//! The `aqueduct` command, which `docs/CLI.md` describes. This library exists only for the fuzzer
+//! and the tests, and has no stable API.
 
 #![expect(clippy::disallowed_methods, reason = "a program measures real time")]
 
@@ -31,6 +31,7 @@ mod outage;
 mod pattern;
 mod perf;
 mod pool;
+mod signals;
 mod silence;
 mod slow;
 mod ssh;
@@ -44,18 +45,21 @@ use std::process::ExitCode;
 use aqueduct_tools::{clients, explain, interrupt, logging, plot, transfer, transport, units};
 
 use crate::command::Command;
+pub use crate::command::definition;
 use crate::error::{Code, Error, print};
 
 /// Runs the `aqueduct` command.
 pub fn main() -> ExitCode {
+    #[cfg(unix)]
+    nohup::respect(nohup::Signal::SIGHUP);
+    // Even parsing may block, because it resolves the names to listen on.
+    signals::install();
     let command = match command::parse() {
         Ok(command) => command,
         Err(code) => return code,
     };
     // A tunnel needs up to four descriptors per connection, and the usual soft limit is 1,024.
     let _ = rlimit::increase_nofile_limit(1 << 20);
-    #[cfg(unix)]
-    nohup::respect(nohup::Signal::SIGHUP);
     let code = run(command);
     let stops = [ExitCode::SUCCESS, ExitCode::from(Code::Interrupted as u8)];
     log_queue::finish(!stops.contains(&code));

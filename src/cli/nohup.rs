@@ -3,8 +3,8 @@
 pub(crate) use nix::sys::signal::Signal;
 use nix::sys::signal::{SigSet, SigmaskHow};
 
-/// Blocks `signal` if the process was started with it ignored. Otherwise the `ctrlc` crate would
-/// install a handler, and the signal would stop the program.
+/// Blocks `signal` if the process was started with it ignored. Otherwise the command's handler
+/// would get the signal, and stop the program.
 pub(crate) fn respect(signal: Signal) {
     if is_ignored(signal) {
         // Threads that start later inherit this thread's signal mask.

@@ -73,7 +73,8 @@ impl Interrupt {
         subscribers.push(Box::new(wake));
     }
 
-    fn raise(&self) {
+    /// Acts as if Ctrl-C was pressed, for a program that has its own handler.
+    pub fn raise(&self) {
         if self.0.requested.swap(true, Ordering::SeqCst) {
             crate::transport::skip_exit_drain();
             process::exit(i32::from(EXIT_CODE));

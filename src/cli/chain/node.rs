@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::path::Path;
-use std::pin::pin;
 use std::time::Duration;
 
 use aqueduct_chain::internal::{Problem, Wait};
@@ -19,8 +18,8 @@ use crate::allow::{AllowList, Role};
 use crate::cluster::keys::read_all;
 use crate::cluster::output::{Done, Output, with_causes};
 use crate::cluster::problems::warn_of_problems;
-use crate::cluster::signal::interrupted;
 use crate::cluster::timing::warn_of_long_paths;
+use crate::signals;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A problem causes a warning after this many checks in a row. Shorter ones, such as waiting for
@@ -47,7 +46,6 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
     let members: BTreeMap<u64, String> = (1..).zip(plane.control).collect();
     let listen = members.get(&id);
     let listen = listen.ok_or("--id is not a position in --control")?;
-    let interrupted = pin!(interrupted());
     let clients = AllowList::load(&[(Role::Client, &replicas), (Role::Reader, &keys.allow)])?;
     let readers = clients.keys(Role::Reader);
     let (endpoint, nodes) = keys.bind((id, listen), clients, out).await?;
@@ -75,6 +73,7 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
         Vec::from_iter(members.keys().copied()),
     );
     let node = KvNode::start(endpoint, config).await.map_err(failed)?;
+    let mut signals = signals::drain()?;
     out.announce(
         &format!("control node {id} listens at {listen}"),
         json!({ "id": id, "listen": listen }),
@@ -83,7 +82,7 @@ pub(crate) async fn control(arguments: ControlArguments, out: Output) -> Done {
         node.initialize(members).await.map_err(failed)?;
     }
     tokio::select! {
-        () = interrupted => Ok(node.shutdown().await.map_err(failed)?),
+        () = signals.wait() => Ok(node.shutdown().await.map_err(failed)?),
         error = node.stopped() => Err(failed(error).into()),
         never = warn_of_problems(&node, out) => match never {},
         never = warn_of_long_paths(&node, &ids, heartbeat, out) => match never {},
@@ -97,7 +96,6 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
     if arguments.keys.key.is_some() && arguments.peer.is_empty() {
         return Err("--key needs --peer, with the control nodes' public keys".into());
     }
-    let interrupted = pin!(interrupted());
     let clients = AllowList::load(&[(Role::Client, &arguments.keys.allow)])?;
     let (endpoint, replica_keys) = arguments
         .keys
@@ -118,12 +116,13 @@ pub(crate) async fn replica(arguments: NodeArguments, out: Output) -> Done {
         return Err(format!("others cannot reach {listen}; add --advertise HOST:PORT").into());
     }
     let node = ChainNode::start(endpoint, config).await.map_err(explain)?;
+    let mut signals = signals::drain()?;
     out.announce(
         &format!("replica {id} listens at {listen}"),
         json!({ "id": id, "listen": listen }),
     );
     tokio::select! {
-        () = interrupted => {}
+        () = signals.wait() => {}
         _ = node.stopped() => {}
         never = print_changes(&node, out) => match never {},
     }

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::output::{Done, Output};
-use super::signal::interrupted;
+use crate::signals;
 
 /// Nodes on loopback, and tasks that write to them. Dropping it kills the nodes, and removes their data.
 pub(crate) struct Demo {
@@ -43,6 +43,7 @@ impl Demo {
                 format!("cannot use port {port}: {error}; choose another --port")
             })?;
         }
+        let mut signals = signals::drain()?;
         let mut demo = Demo {
             processes: BTreeMap::new(),
             writers: JoinSet::new(),
@@ -51,10 +52,13 @@ impl Demo {
             directory: tempfile::tempdir()?,
         };
         tokio::select! {
-            biased;
-            () = interrupted() => Err("interrupted".into()),
-            result = steps(&mut demo) => result,
+                    biased;
+                    () = signals.wait() => {
+         aqueduct::set_exit_drain(signals::EXIT_DRAIN);
+         Err("interrupted".into())
         }
+                    result = steps(&mut demo) => result,
+                }
     }
 
     /// Starts this program again as the node at `port`, with that node's directory.

@@ -8,5 +8,4 @@ pub(crate) mod keys;
 pub(crate) mod output;
 pub(crate) mod problems;
 pub(crate) mod runtime;
-pub(crate) mod signal;
 pub(crate) mod timing;

@@ -148,7 +148,7 @@ pub(crate) struct NodeArguments {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Run a node until Ctrl-C
+    /// Run a node until Ctrl-C, at which a leader first hands over to another voter
     Node(NodeArguments),
     #[command(flatten)]
     Read(Read),
@@ -279,7 +279,7 @@ pub(crate) enum Write {
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Acquire a lock and hold it until Ctrl-C
+    /// Acquire a lock and hold it until Ctrl-C. Releasing it then takes up to --timeout
     ///
     /// The command exits with 1 as soon as it learns that it has lost the lock.
     Lock {
@@ -290,7 +290,7 @@ pub(crate) enum Write {
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Run for leader of a named election, and lead until Ctrl-C
+    /// Run for leader of a named election, and lead until Ctrl-C. Resigning then takes up to --timeout
     ///
     /// The command exits with 1 as soon as it learns that it no longer leads.
     Elect {

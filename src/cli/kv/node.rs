@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::Arc;
 
 use aqueduct_kv::internal::pending_addresses;
@@ -18,9 +17,8 @@ use super::http::respond;
 use crate::allow::{AllowList, Role};
 use crate::cluster::output::{Done, Output};
 use crate::cluster::problems::{warn_of_problems, warn_once};
-use crate::cluster::signal::interrupted;
 use crate::cluster::timing::warn_of_long_paths;
-use crate::http;
+use crate::{http, signals};
 
 type Members = BTreeMap<u64, String>;
 
@@ -29,7 +27,6 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
         directory, listen, ..
     } = &arguments;
     let (id, join) = (directory.id, parse_members(&arguments.join)?);
-    let interrupted = pin!(interrupted());
     let listeners = match &arguments.http {
         Some(address) => http::bind(address)?,
         None => Vec::new(),
@@ -66,6 +63,7 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
     }
     let failed = |error: NodeError| explain(&error, directory);
     let node = Arc::new(KvNode::start(endpoint, config).await.map_err(failed)?);
+    let mut signals = signals::drain()?;
     out.announce(
         &format!("node {id} listens at {listen}"),
         json!({ "id": id, "listen": listen }),
@@ -81,7 +79,7 @@ pub(crate) async fn run(arguments: NodeArguments, out: Output) -> Done {
         tasks.spawn(http::serve(listener, move |path| respond(path, &node)));
     }
     tokio::select! {
-        () = interrupted => {}
+        () = signals.wait() => {}
         error = node.stopped() => return Err(failed(error).into()),
         never = warn_of_join(&node, &join, out) => match never {},
         never = warn_of_problems(&node, out) => match never {},

@@ -15,7 +15,7 @@ use super::cli::{Lease, Nodes, Write};
 use super::refusal::with_refusal;
 use crate::cluster::escape::quoted;
 use crate::cluster::output::{Done, Escaped, Output};
-use crate::cluster::signal::interrupted;
+use crate::signals;
 
 pub(crate) async fn run(command: Write, out: Output) -> Done {
     check_chains(&command, out).await?;
@@ -185,16 +185,19 @@ struct LockLost;
 
 /// Waits for a lock, and holds it until the program is interrupted.
 async fn hold(lock: impl Future<Output = Result<LockGuard, KvError>>, out: Output) -> Done {
-    let (mut lock, mut interrupted) = (pin!(lock), pin!(interrupted()));
+    let (mut lock, mut signals) = (pin!(lock), signals::drain()?);
     let soon = tokio::time::timeout(Duration::from_millis(300), &mut lock);
     let guard = match soon.await {
         Ok(guard) => guard?,
         Err(_) => {
             out.progress("waiting for the current holder");
             tokio::select! {
-                guard = lock => guard?,
-                () = &mut interrupted => return Ok(()),
+                            guard = lock => guard?,
+                            () = signals.wait() => {
+             aqueduct::set_exit_drain(signals::EXIT_DRAIN);
+             return Ok(());
             }
+                        }
         }
     };
     let token = guard.token();
@@ -204,7 +207,7 @@ async fn hold(lock: impl Future<Output = Result<LockGuard, KvError>>, out: Outpu
     )?;
     tokio::select! {
         () = guard.lease().lost() => Err(LockLost.into()),
-        () = interrupted => {
+        () = signals.wait() => {
             guard.release().await?;
             out.print("released", json!({ "held": false, "token": token }))
         }

@@ -94,11 +94,11 @@ pub(crate) fn run(mut options: Options) -> Result<(), Error> {
 
 fn block_on(work: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder
-        .enable_all()
-        .build()
-        .map_err(Error::other)?
-        .block_on(work)
+    let runtime = builder.enable_all().build().map_err(Error::other)?;
+    let result = runtime.block_on(work);
+    // Dropping the runtime would wait for a lookup that hangs.
+    runtime.shutdown_background();
+    result
 }
 
 #[cfg(fuzzing)]

@@ -88,8 +88,8 @@ pub(super) fn become_program(mut command: Command) -> Error {
     let error = std::os::unix::process::CommandExt::exec(&mut command);
     #[cfg(windows)]
     let error = {
-        // Ctrl-C also reaches the child, which decides. This fails only if it is handled already.
-        let _ = ctrlc::set_handler(|| {});
+        // Ctrl-C also reaches the child, which decides. Without a handler, it ends both.
+        let _ = crate::signals::drain();
         match command.status() {
             Ok(status) => std::process::exit(status.code().unwrap_or(1)),
             Err(error) => error,

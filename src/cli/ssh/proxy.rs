@@ -6,8 +6,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use aqueduct::tokio::Stream;
-#[cfg(unix)]
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use super::launch::{Failure, Launched, repeat};
@@ -17,7 +15,8 @@ use super::open::open;
 use super::plain;
 use super::plan::Plan;
 use crate::error::{Code, Error};
-use crate::tunnel::{signals, stdio};
+use crate::signals;
+use crate::tunnel::stdio;
 
 /// How long the stream may take to close after a signal. ssh sends SIGHUP as it exits.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,10 +30,10 @@ pub(super) async fn run(plan: &Plan) -> Result<(), Error> {
     // sftp ignores SIGINT for its ssh, so that Ctrl-C ends only a transfer.
     #[cfg(unix)]
     crate::nohup::respect(crate::nohup::Signal::SIGINT);
-    let mut signals = signals()?;
+    let mut signals = signals::drain()?;
     let (route, login) = tokio::select! {
         biased;
-        _ = signals.recv() => return Err(Error::new(Code::Interrupted, "")),
+        _ = signals.wait() => return Err(Error::new(Code::Interrupted, "")),
         route = connect(plan) => route?,
     };
     // With `-f` or `ControlPersist`, ssh outlives the terminal. This fails if a shell has started
@@ -44,15 +43,13 @@ pub(super) async fn run(plan: &Plan) -> Result<(), Error> {
     #[cfg(unix)]
     let _mark = login.is_some().then(super::master::mark_parent);
     #[cfg(unix)]
-    let mut terminate = signal(SignalKind::terminate()).map_err(Error::other)?;
-    #[cfg(unix)]
     let ssh_ended = linger::hangup(std::io::stdout(), linger::HANGUP_CHECK);
     #[cfg(not(unix))]
     let ssh_ended = std::future::pending::<()>();
     let mut session = pin!(carry(route));
     tokio::select! {
         result = &mut session => return result,
-        _ = signals.recv() => {}
+        _ = signals.wait() => {}
         () = ssh_ended, if login.is_some() => {}
     }
     if timeout(CLOSE_TIMEOUT, &mut session).await.is_err() && login.is_some() {
@@ -67,7 +64,7 @@ pub(super) async fn run(plan: &Plan) -> Result<(), Error> {
                 // The exit resets the stream, and DISCARDS the input that the server has not received.
                 () = linger::expiry(plan.outage.time()) => {}
                 // An earlier SIGTERM counts too, so that this wait never delays a shutdown.
-                _ = terminate.recv() => {}
+                () = signals.wait_for(signals::Signal::Terminate) => {}
             }
         }
     }

@@ -13,7 +13,8 @@ use super::flags::Flags;
 use super::offer::Offer;
 use crate::error::{Code, Error, print};
 use crate::outage::Outage;
-use crate::tunnel::{signals, single};
+use crate::signals;
+use crate::tunnel::single;
 
 /// How long the server waits for its client.
 const WAIT: Duration = Duration::from_secs(30);
@@ -59,9 +60,9 @@ async fn serve(listener: Listener, sshd: SocketAddr) -> Result<(), Error> {
         // the server that its next attempt starts may have no other.
         () = logout => return Err(Error::new(Code::Lost, "")),
     };
-    let mut signals = signals()?;
+    let mut signals = signals::drain()?;
     let stopped = async {
-        signals.recv().await;
+        signals.wait().await;
         sleep(SIGNAL_DELAY).await;
     };
     // The listener stays open, so that no other process takes over its port.

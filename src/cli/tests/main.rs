@@ -49,6 +49,8 @@ mod restart;
 mod service;
 #[cfg(unix)]
 mod services;
+#[cfg(target_os = "linux")]
+mod signals;
 #[cfg(unix)]
 mod ssh;
 #[cfg(unix)]
@@ -67,6 +69,19 @@ mod tunnel;
 mod watched;
 
 use process::Sandbox;
+
+/// Returns the words of each subcommand, and whether it has further ones. The first has no words.
+fn subcommands() -> Vec<(String, bool)> {
+    fn walk(words: &str, command: &clap::Command, found: &mut Vec<(String, bool)>) {
+        found.push((words.trim().into(), command.has_subcommands()));
+        for it in command.get_subcommands() {
+            walk(&format!("{words} {}", it.get_name()), it, found);
+        }
+    }
+    let mut found = Vec::new();
+    walk("", &aqueduct_cli::definition(), &mut found);
+    found
+}
 
 #[test]
 fn every_network_command_needs_keys_or_insecure() {

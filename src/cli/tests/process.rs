@@ -99,12 +99,16 @@ impl Sandbox {
         self.start_writing_to([Stdio::inherit(), stderr], arguments)
     }
 
-    pub(crate) fn start_writing_to(
+    pub(crate) fn start_writing_to(&self, outputs: [Stdio; 2], arguments: &str) -> Process {
+        self.start_as_writing_to(Command::new(PROGRAM), outputs, arguments)
+    }
+
+    pub(crate) fn start_as_writing_to(
         &self,
+        mut command: Command,
         [stdout, stderr]: [Stdio; 2],
         arguments: &str,
     ) -> Process {
-        let mut command = Command::new(PROGRAM);
         self.prepare(&mut command, arguments);
         let child = command.stdout(stdout).stderr(stderr).spawn().unwrap();
         let stderr = mpsc::channel().1;

@@ -20,10 +20,10 @@ use super::protocol::{Action, ServiceName};
 use super::reverse::{Announced, Reverse};
 use super::runs::{Earlier, Run};
 use super::service::{self, Service};
-use super::stop::{self, Stop};
 use super::{ConnectOptions, pipe, request};
 use crate::error::{Code, Error, log};
 use crate::metrics::Serving;
+use crate::signals;
 
 /// How long the first connections wait for the startup check, which takes a place at the server.
 const CHECK_WAIT: Duration = Duration::from_millis(250);
@@ -35,9 +35,10 @@ pub(super) async fn run(flags: ConnectOptions, metrics: Serving) -> Result<(), E
         let dialer = Dialer::new(flags.server, config, options, None);
         return stdio(&dialer, &name.unwrap_or_default()).await;
     }
-    let (mut stop, targets) = (Stop::install()?, named::targets(flags.to)?);
+    let targets = named::targets(flags.to)?;
     service::start_log()?;
     let listeners = Listeners::bind(&flags.listen)?;
+    let mut stop = signals::drain()?;
     listeners.announce();
     let (run, earlier) = begin_run(&flags.server, flags.keys.file()).unzip();
     let id = run.as_ref().map(|it| it.id);
@@ -78,7 +79,7 @@ pub(super) async fn run(flags: ConnectOptions, metrics: Serving) -> Result<(), E
     if let Some(run) = run.filter(|_| is_drained) {
         run.finish();
     }
-    stop.into_result()
+    service::result_after(&stop)
 }
 
 fn begin_run(server: &str, key: Option<&Path>) -> Option<(Run, Earlier)> {
@@ -164,7 +165,8 @@ impl Service for Client {
 }
 
 async fn stdio(dialer: &Dialer, name: &ServiceName) -> Result<(), Error> {
-    let mut signals = stop::signals()?;
+    let (sender, mut signals) = mpsc::channel(1);
+    signals::interrupt("")?.subscribe(move || _ = sender.try_send(()));
     let session = async {
         let (remote, _permit) = dialer.open(Action::Connect, name).await?;
         let result = super::stdio::carry(&remote).await;

@@ -22,14 +22,12 @@ mod server;
 mod service;
 pub(crate) mod single;
 pub(crate) mod stdio;
-mod stop;
 mod waiting;
 
 use std::path::PathBuf;
 
 use self::named::Named;
 use self::protocol::ServiceName;
-pub(crate) use self::stop::signals;
 use crate::address::{ListenAddress, host_and_port};
 use crate::error::{Code, Error};
 use crate::keys::{ClientKeys, ServerKeys};

@@ -15,7 +15,6 @@ use super::named::{self, Listeners, Named, Target};
 use super::ports::{self, Port};
 use super::protocol::{Action, Request, ServiceName};
 use super::service::{self, Service, require_room};
-use super::stop::Stop;
 use super::{ServeOptions, pipe, proxy_protocol, request};
 use crate::address::accept_any;
 use crate::clients::Clients;
@@ -32,7 +31,6 @@ pub(super) async fn run(flags: ServeOptions, metrics: Serving) -> Result<(), Err
     service::start_log()?;
     let (config, clients) = keys.load(|line| log(line))?;
     let config = options.server_config(flags.pool.apply(flags.tcp.apply(config)));
-    let mut stop = Stop::install()?;
     let targets = named::targets(flags.to)?;
     let services = Arc::new(Services {
         clients,
@@ -43,6 +41,7 @@ pub(super) async fn run(flags: ServeOptions, metrics: Serving) -> Result<(), Err
     let tcp = Listeners::bind(&flags.listen)?;
     let bind = async |address| Listener::bind_with(address, &config).await;
     let listeners = flags.address.bind(bind, Listener::local_addr).await?;
+    let mut stop = crate::signals::drain()?;
     listeners.iter().for_each(|it| keys.announce(it.1));
     tcp.announce();
     // Without free descriptors, the server could neither make room nor read its key files.
@@ -66,7 +65,7 @@ pub(super) async fn run(flags: ServeOptions, metrics: Serving) -> Result<(), Err
         return Err(Error::new(Code::Usage, text));
     }
     service::run(&mut stop, metrics, server, limit, options).await;
-    stop.into_result()
+    service::result_after(&stop)
 }
 
 struct Server {

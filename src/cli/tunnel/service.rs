@@ -10,12 +10,12 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::protocol::VERSION;
-use super::stop::Stop;
 use crate::backoff::Backoff;
-use crate::error::{Error, log};
+use crate::error::{Code, Error, log};
 use crate::log_queue::{self, Log};
 use crate::metrics::Serving;
 use crate::outage::Outage;
+use crate::signals::{Signal, Signals};
 use crate::units::parse_duration;
 
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
@@ -141,7 +141,7 @@ pub(super) fn start_log() -> Result<(), Error> {
 /// Serves up to `limit` connections at a time, until a signal arrives. Returns whether they have all
 /// ended by themselves.
 pub(super) async fn run(
-    stop: &mut Stop,
+    stop: &mut Signals,
     metrics: Serving,
     mut service: impl Service,
     limit: usize,
@@ -201,4 +201,13 @@ pub(super) async fn run(
     }
     tasks.shutdown().await;
     is_drained
+}
+
+/// SIGHUP often asks for a reload, so it gives an error, after which a supervisor starts the service
+/// again.
+pub(super) fn result_after(signals: &Signals) -> Result<(), Error> {
+    match signals.contains(Signal::Hangup) {
+        true => Err(Error::new(Code::Interrupted, "stopped by SIGHUP")),
+        false => Ok(()),
+    }
 }

@@ -21,6 +21,8 @@ use crate::transport::{self, Repairs, Server};
 
 /// The timeout for closing the stream after the transfer.
 const CLOSE: Duration = Duration::from_secs(5);
+/// The same after Ctrl-C.
+const CLOSE_INTERRUPTED: Duration = Duration::from_millis(400);
 
 /// Resolves `HOST:PORT` to socket addresses.
 ///
@@ -96,7 +98,15 @@ impl Sender {
         if is_lost && !self.interrupt.is_requested() {
             stream.abort(ABANDONED);
         }
-        transport::close(stream, CLOSE);
+        let is_interrupted = self.interrupt.is_requested();
+        transport::close(
+            stream,
+            if is_interrupted {
+                CLOSE_INTERRUPTED
+            } else {
+                CLOSE
+            },
+        );
         match result {
             Err(_) if self.interrupt.is_requested() => Err(Failure::Interrupted),
             Err(failure) => Err(refusal.unwrap_or(failure)),

@@ -19,14 +19,13 @@ use super::child::Forwarder;
 use super::directory;
 use super::key_exchange::KeyExchange;
 use crate::error::{Error, print};
-use crate::nohup;
 use crate::ssh::launch::{Failure, Launched};
 use crate::ssh::linger::{HANGUP_CHECK, expiry, hangup, release_caller};
 use crate::ssh::open::open;
 use crate::ssh::plan::Plan;
 use crate::threads::background;
-use crate::tunnel::signals;
 use crate::tunnel::stdio::copy;
+use crate::{nohup, signals};
 
 /// How long a close takes at most, unless there is an outage.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -106,7 +105,7 @@ impl Drop for Carrier {
 pub(super) async fn run(plan: &Plan) -> Result<(), Error> {
     // sftp ignores SIGINT for its ssh, so that Ctrl-C ends only a transfer.
     nohup::respect(nohup::Signal::SIGINT);
-    let mut signals = signals()?;
+    let mut signals = signals::drain()?;
     let work = async {
         if let Err(failure) = serve(plan).await {
             Report::Failed(failure).send();
@@ -116,7 +115,7 @@ pub(super) async fn run(plan: &Plan) -> Result<(), Error> {
     };
     let result = tokio::select! {
         result = work => result.map_err(Error::other),
-        _ = signals.recv() => Ok(()),
+        _ = signals.wait() => Ok(()),
     };
     let _ = directory::remove_inherited();
     result

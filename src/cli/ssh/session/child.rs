@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use crate::error::{Code, Error, log};
 use crate::nohup::with_blocked;
 use crate::ssh::plain::become_program;
-use crate::threads;
+use crate::{signals, threads};
 
 const FORWARDED: [Signal; 8] = [
     SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH,
@@ -77,6 +77,9 @@ impl Forwarder {
         let result = self.forward(signals, Pid::from_raw(child.cast_signed()), wait);
         if let Some(signal) = self.state().received.take() {
             let _ = raise(signal);
+            if signals::is_first_process() {
+                signals::exit_for(signal as i32);
+            }
         }
         result
     }

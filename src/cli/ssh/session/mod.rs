@@ -59,6 +59,10 @@ pub(super) fn has_shell() -> bool {
 /// Closes all descriptors but the standard three, as ssh does, so that the session holds none of the
 /// caller's locks and pipes. This process must have no open file or other thread of its own yet.
 pub(super) fn close_inherited() {
+    // Its handler of signals has both, and its caller is outside the container.
+    if crate::signals::is_first_process() {
+        return;
+    }
     let entries = fs::read_dir("/dev/fd").into_iter().flatten();
     let numbers = entries.filter_map(|it| it.ok()?.file_name().to_str()?.parse::<RawFd>().ok());
     for descriptor in Vec::from_iter(numbers.filter(|it| *it > 2)) {
