@@ -27,6 +27,7 @@ completions() { "$aqueduct" completions "$1" | install -Dm 644 /dev/stdin "$usr/
 completions bash bash-completion/completions/aqueduct
 completions fish fish/vendor_completions.d/aqueduct.fish
 completions zsh zsh/vendor-completions/_aqueduct
+install -Dm 644 -t "$usr/lib/systemd/system" packaging/aqueduct.service
 
 # The program contains the code of its dependencies, so it comes with their licenses.
 documents=$usr/share/doc/aqueduct

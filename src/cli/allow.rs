@@ -196,7 +196,8 @@ impl Origins {
                 .get(key)?;
             Some(format!("{key} ({}, line {line})", path.display()))
         });
-        found.unwrap_or_else(|| key.to_string())
+        let place = found.unwrap_or_else(|| key.to_string());
+        format!("{place}, fingerprint {}", crate::keys::fingerprint(key))
     }
 }
 

@@ -37,7 +37,8 @@ const PROBE: Duration = Duration::from_secs(2);
     override_usage = "aqueduct send [OPTIONS] <--key <FILE> --peer <FILE>|--insecure> <PATH>... <HOST:PORT>"
 )]
 #[command(after_help = "Examples:
-  aqueduct send photos notes.txt example.org:9000 --key client.key --peer server.key.pub
+  aqueduct send photos notes.txt example.org:9000 --key client.key \\
+      --peer server.key.pub
   aqueduct send photos example.org:9000 --resume --insecure
   pg_dump shop | aqueduct send - example.org:9000 --name shop.sql --insecure")]
 pub(crate) struct SendOptions {
@@ -106,7 +107,8 @@ pub(crate) struct SendOptions {
 
 #[derive(clap::Args)]
 #[command(after_help = "Example:
-  aqueduct receive 0.0.0.0:9000 --into inbox --key server.key --allow client.key.pub")]
+  aqueduct receive 0.0.0.0:9000 --into inbox --key server.key \\
+      --allow client.key.pub")]
 pub(crate) struct ReceiveOptions {
     /// The UDP address to listen on
     #[arg(value_name = "UDP_ADDR", value_parser = ListenAddress::parse)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use aqueduct::Config;
 use aqueduct_secure::{KeyError, PeerKey, PrivateKey, Security, TrustList, read_server_keys_of};
+use sha2::{Digest, Sha256};
 
 use crate::allow::{AllowList, Event, Role, describe_change};
 use crate::clients::Clients;
@@ -89,6 +90,11 @@ impl ClientKeys {
     }
 }
 
+/// Returns the SHA-256 of a key in DER, in hexadecimal.
+pub(crate) fn fingerprint(key: &PeerKey) -> String {
+    hex::encode(Sha256::digest(key.der()))
+}
+
 pub(crate) fn generate(files: &[PathBuf]) -> Result<(), Error> {
     if let Some(file) = files.iter().find(|file| file.symlink_metadata().is_ok()) {
         return Err(Error::new(
@@ -97,8 +103,12 @@ pub(crate) fn generate(files: &[PathBuf]) -> Result<(), Error> {
         ));
     }
     let create = |file: &PathBuf| {
-        PrivateKey::generate()?.save(file)?;
-        log(format_args!("wrote {0} and {0}.pub", file.display()));
+        let key = PrivateKey::generate()?;
+        key.save(file)?;
+        let (file, fingerprint) = (file.display(), fingerprint(&key.public_key()));
+        log(format_args!(
+            "wrote {file} and {file}.pub, fingerprint {fingerprint}"
+        ));
         Ok::<(), KeyError>(())
     };
     files

@@ -155,6 +155,12 @@ mod tests {
     }
 
     #[test]
+    fn doubled_line_breaks_are_ignored() {
+        let doubled = load(&PRIVATE.replace('\n', "\n\n"));
+        assert_eq!(doubled.unwrap(), load(PRIVATE).unwrap());
+    }
+
+    #[test]
     fn unusable_openssh_keys_get_clear_errors() {
         assert!(load(WITH_PASSPHRASE).unwrap_err().contains("ssh-keygen -p"));
         assert!(load(&PRIVATE[..200]).unwrap_err().contains("damaged"));

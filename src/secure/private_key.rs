@@ -49,9 +49,10 @@ impl PrivateKey {
     /// If the file cannot be read or has no such key.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, KeyError> {
         let (path, text) = (path.as_ref(), read_text(path.as_ref())?);
-        // A key pasted from a YAML file or a web page may be indented.
+        // A key pasted from a YAML file or a web page may be indented, or have empty lines.
         let mut lines = Zeroizing::new(String::with_capacity(text.len() + 1));
-        lines.extend(text.lines().flat_map(|line| [line.trim(), "\n"]));
+        let filled = text.lines().map(str::trim).filter(|it| !it.is_empty());
+        lines.extend(filled.flat_map(|line| [line, "\n"]));
         let der = match lines.find(openssh::BEGIN) {
             Some(start) => openssh::private_key(lines[start..].trim_end()),
             None => PrivateKeyDer::from_pem_slice(lines.as_bytes()).map_err(|_| diagnose(&text)),

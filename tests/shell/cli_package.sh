@@ -26,6 +26,8 @@ dpkg --install /aqueduct.deb >/dev/null
 [[ $(man aqueduct-ssh) = *--no-fallback* ]]
 source /usr/share/bash-completion/completions/aqueduct
 complete -p aqueduct >/dev/null
+program=$(sed -n 's/^ExecStart=\([^ ]*\).*/\1/p' /usr/lib/systemd/system/aqueduct.service)
+"/usr/bin/$program" --version >/dev/null
 
 mkdir -p /run/sshd ~/.ssh
 ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519

@@ -4,7 +4,7 @@
 set -euo pipefail
 aqueduct=$(realpath "$1") work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-blocks=$(sed -n '/^```ini$/,/^```$/p' "$(dirname "$0")/../../docs/CLI.md" | sed "s|/usr/local/bin/aqueduct|$aqueduct|")
+blocks=$(sed -n '/^```ini$/,/^```$/p' "$(dirname "$0")/../../docs/CLI.md" | sed "s|^ExecStart=aqueduct |ExecStart=$aqueduct |")
 unit=$(sed -n '/^\[Unit\]$/,/^WantedBy=/p' <<<"$blocks")
 mapfile -t commands < <(grep '^ExecStart=' <<<"$blocks")
 [ ${#commands[@]} = 3 ]

@@ -429,6 +429,7 @@ pub(crate) enum Recovery {
     ///
     /// If the cluster uses keys, add --key and --peer. If no key is left, stop the other survivors
     /// and name them in --lost. Their data is then not compared.
+    #[command(mut_arg("data", |it| it.help("The surviving node's directory")))]
     Recover {
         #[command(flatten)]
         directory: Directory,

@@ -75,8 +75,10 @@ pub(crate) enum Command {
     /// below 200 Mbit/s, or else `unknown` if TCP is 1.3 times as fast. `loss` also becomes
     /// `unknown` if too few packets show that the loss exceeds 3%.
     #[command(after_help = "Examples:
-  aqueduct perf connect example.org:5000 --key client.key --peer server.key.pub
-  aqueduct perf connect example.org:5000 --direction down --time 30s --json --svg path.svg --insecure")]
+  aqueduct perf connect example.org:5000 --key client.key \\
+      --peer server.key.pub
+  aqueduct perf connect example.org:5000 --direction down --time 30s --json \\
+      --svg path.svg --insecure")]
     Connect(Options),
 }
 

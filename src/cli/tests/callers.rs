@@ -178,3 +178,17 @@ fn program_with_a_small_datagram_limit_is_not_taken_for_a_tunnel() {
         assert_eq!(deliver(&stream, b"data", &target), b"data", "{limit}");
     }
 }
+
+#[test]
+fn keygen_and_the_log_print_the_fingerprint_of_the_header() {
+    let (sandbox, (target, to)) = (Sandbox::new(), target());
+    let created = sandbox.run("keygen new").stderr;
+    let (server, udp) = sandbox.serve(&format!(
+        "tunnel serve 127.0.0.1:0 --to {to} --proxy-protocol {SERVER},new.pub"
+    ));
+    let stream = Stream::connect_with(udp, &secure(&sandbox, "new", "server.pub")).unwrap();
+    let key = split(&deliver(&stream, b"", &target)).1.unwrap();
+    for line in [created.trim(), &server.wait_for("accepted key")] {
+        assert!(line.ends_with(&format!(", fingerprint {key}")), "{line}");
+    }
+}

@@ -25,6 +25,8 @@ mod dead_peer;
 #[cfg(target_os = "linux")]
 mod disk;
 mod files;
+#[cfg(unix)]
+mod help;
 #[cfg(target_os = "linux")]
 mod hung_disk;
 #[cfg(unix)]

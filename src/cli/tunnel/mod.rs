@@ -46,9 +46,12 @@ pub(crate) enum Command {
     /// A blocked stderr stalls no connection. Up to 8,192 lines wait for it, and a warning counts
     /// those that were dropped. The exit waits 2 s for them, or 30 s after an error.
     #[command(after_help = "Examples:
-  aqueduct tunnel serve 0.0.0.0:4000 --to 127.0.0.1:22 --key server.key --allow client.key.pub
-  aqueduct tunnel serve 0.0.0.0:4000 --to ssh=127.0.0.1:22 --to db=127.0.0.1:5432 --key server.key --allow client.key.pub
-  aqueduct tunnel serve 0.0.0.0:4000 --listen web=0.0.0.0:8080 --owner web=client.key.pub --key server.key --allow client.key.pub")]
+  aqueduct tunnel serve 0.0.0.0:4000 --to 127.0.0.1:22 --key server.key \\
+      --allow client.key.pub
+  aqueduct tunnel serve 0.0.0.0:4000 --to ssh=127.0.0.1:22 \\
+      --to db=127.0.0.1:5432 --key server.key --allow client.key.pub
+  aqueduct tunnel serve 0.0.0.0:4000 --listen web=0.0.0.0:8080 \\
+      --owner web=client.key.pub --key server.key --allow client.key.pub")]
     Serve(ServeOptions),
     /// Carry TCP connections to a tunnel server, or from one of its ports
     ///
@@ -68,10 +71,14 @@ pub(crate) enum Command {
     /// On Linux, the tunnel keeps the TCP buffers of a loopback connection small. At 1 Mbit/s they
     /// hold under 5 s of data, or more if the program uses BBR on a busy host.
     #[command(after_help = "Examples:
-  aqueduct tunnel connect example.org:4000 --listen 127.0.0.1:2222 --key client.key --peer server.key.pub
-  aqueduct tunnel connect example.org:4000 --listen ssh=127.0.0.1:2222 --listen db=127.0.0.1:5432 --key client.key --peer server.key.pub
-  aqueduct tunnel connect example.org:4000 --to web=127.0.0.1:80 --key client.key --peer server.key.pub
-  ssh -o ProxyCommand='aqueduct tunnel connect %h:4000 --stdio --key client.key --peer server.key.pub' example.org")]
+  aqueduct tunnel connect example.org:4000 --listen 127.0.0.1:2222 \\
+      --key client.key --peer server.key.pub
+  aqueduct tunnel connect example.org:4000 --listen ssh=127.0.0.1:2222 \\
+      --listen db=127.0.0.1:5432 --key client.key --peer server.key.pub
+  aqueduct tunnel connect example.org:4000 --to web=127.0.0.1:80 \\
+      --key client.key --peer server.key.pub
+  ssh -o ProxyCommand=\"aqueduct tunnel connect %h:4000 --stdio \\
+      --key client.key --peer server.key.pub\" example.org")]
     Connect(ConnectOptions),
 }
 

@@ -6,7 +6,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use aqueduct::tokio::Stream;
 use proxy_header::{ProxiedAddress, ProxyHeader, Tlv};
-use sha2::{Digest, Sha256};
 
 use super::named::Target;
 use super::protocol::ServiceName;
@@ -39,7 +38,7 @@ pub(super) fn select(
 /// The handshake has proved both the address and the key. Nothing in the stream affects the header.
 pub(super) fn header(stream: &Stream, peer: SocketAddr) -> io::Result<Vec<u8>> {
     let addresses = addresses(peer, stream.local_addr()?);
-    let fingerprint = (stream.peer_key()).map(|it| hex::encode(Sha256::digest(it.der())));
+    let fingerprint = stream.peer_key().as_ref().map(crate::keys::fingerprint);
     let tlv = fingerprint.map(|it| Tlv::Custom(FINGERPRINT, it.into_bytes().into()));
     let mut header = Vec::new();
     let encoded = ProxyHeader::with_tlvs(Some(addresses), tlv).encode_v2(&mut header);

@@ -153,6 +153,7 @@ def masters():
     yield Row("racing masters", "seq 8 | xargs -P 8 -I {} $ssh one site && $ssh -O exit one", MASTER, SILENT,
               ignored=r"ControlSocket .* already exists.*\n")
     yield Row("stale master", "python3 -c 'import socket; socket.socket(socket.AF_UNIX).bind(\"m\")'; $ssh -S m one site", "ControlMaster auto")
+    yield Row("ControlPath in a missing directory", "$ssh -S missing/m one site", "ControlMaster auto", code=255, ignored=r"(?<=missing/m)\.\w+")
     yield Row("-M and -O", f"$ssh -fNMS m one && $ssh -S m -O forward -L 7000:one:22 one && {GREETING} && $ssh -S m -O exit one")
     yield Row("-S none", "ssh one site && $ssh -S none one site && $ssh -O exit one", MASTER)
     for name, tool, config in [("", "$ssh", ""), (" with the proxy line", "ssh", PROXY_LINE)]:

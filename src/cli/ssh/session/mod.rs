@@ -13,8 +13,11 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::net::TcpListener;
 use std::os::fd::RawFd;
+use std::path::Path;
 use std::process::Command;
 use std::{env, fs, io};
+
+use rustix::fs::{Access, access};
 
 use self::carrier::{Carrier, Report};
 use self::child::{End, Forwarder};
@@ -121,8 +124,11 @@ fn attempt(
     let ssh = ssh.spawn()?.id();
     let (end, has_output) = output::release_during(&directory, || forwarder.wait_for(ssh));
     let has_failed = end == End::Code(Code::Ssh as i32);
-    let may_repeat =
-        has_failed && has_output && directory.is_unmarked() && !lacks_port(&plan.settings);
+    let may_repeat = has_failed
+        && has_output
+        && directory.is_unmarked()
+        && !lacks_port(&plan.settings)
+        && !lacks_control_directory(&plan.settings);
     for report in carrier.reports() {
         match report {
             Report::HostKeyAccepted if may_repeat => {
@@ -162,6 +168,15 @@ fn lacks_port(settings: &Settings) -> bool {
         .iter()
         .chain(settings.all("DynamicForward"));
     settings.is_on("ExitOnForwardFailure") && forwardings.any(|it| fails(it).is_some())
+}
+
+/// Returns whether ssh must create a control socket where it cannot, which ends it in the same way.
+fn lacks_control_directory(settings: &Settings) -> bool {
+    let path = settings
+        .get("ControlPath")
+        .filter(|_| settings.is_on("ControlMaster"));
+    let directory = path.and_then(|it| Path::new(it).parent());
+    directory.is_some_and(|it| access(&Path::new(".").join(it), Access::WRITE_OK).is_err())
 }
 
 /// Returns the shell with which ssh can run the helpers. A service's account often has none.
