@@ -13,7 +13,7 @@ const CHECK_MAX: Duration = Duration::from_secs(2);
 /// elsewhere this returns at once.
 pub(super) async fn drained(socket: &TcpStream, limit: Duration) {
     let (mut last, mut since, mut pause) = (None, Instant::now(), CHECK_MIN);
-    while let Some(left @ 1..) = queued(socket).or_else(|| has_unsent(socket).map(u32::from)) {
+    while let Some(left @ 1..) = queued(socket) {
         if last.replace(left) != Some(left) {
             since = Instant::now();
         } else if since.elapsed() >= limit {
@@ -26,9 +26,15 @@ pub(super) async fn drained(socket: &TcpStream, limit: Duration) {
 
 /// Returns the bytes that the socket's peer has not acknowledged. A FIN counts as one.
 ///
-/// This asks sock_diag(7), because the socket libraries have no safe call for `SIOCOUTQ`.
+/// The socket libraries have no safe call for `SIOCOUTQ`.
 #[cfg(target_os = "linux")]
 pub(super) fn queued(socket: &TcpStream) -> Option<u32> {
+    let peer = socket.peer_addr().ok()?;
+    from_sock_diag(socket.local_addr().ok()?, peer).or_else(|| from_proc(socket, peer))
+}
+
+#[cfg(target_os = "linux")]
+fn from_sock_diag(local: std::net::SocketAddr, peer: std::net::SocketAddr) -> Option<u32> {
     use std::io::Read;
     use std::net::SocketAddr;
 
@@ -39,7 +45,6 @@ pub(super) fn queued(socket: &TcpStream) -> Option<u32> {
     /// The offsets of `nlmsg_type`, of the peer's port and of `idiag_wqueue` in the response.
     const OFFSETS: [usize; 3] = [4, 22, 76];
 
-    let (local, peer) = (socket.local_addr().ok()?, socket.peer_addr().ok()?);
     let parts = |address| match address {
         SocketAddr::V4(it) => (libc::AF_INET, u128::from(it.ip().to_bits()) << 96, 0),
         SocketAddr::V6(it) => (libc::AF_INET6, it.ip().to_bits(), it.scope_id()),
@@ -72,26 +77,19 @@ pub(super) fn queued(socket: &TcpStream) -> Option<u32> {
     is_own.then_some(u32::from_ne_bytes(*bytes.first_chunk()?))
 }
 
-/// Returns whether the socket has data that it has not sent, for a kernel without sock_diag(7).
+/// Searches the list of all sockets, which is slow. A router's kernel often lacks sock_diag(7).
 #[cfg(target_os = "linux")]
-fn has_unsent(socket: &TcpStream) -> Option<bool> {
-    use std::os::fd::AsFd;
-
-    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
-    let options = socket2::SockRef::from(socket);
-    options.set_tcp_notsent_lowat(1).ok()?;
-    let mut polled = [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)];
-    Some(poll(&mut polled, PollTimeout::ZERO) != Ok(1))
+fn from_proc(socket: &TcpStream, peer: std::net::SocketAddr) -> Option<u32> {
+    let inode = rustix::fs::fstat(socket).ok()?.st_ino.to_string();
+    let name = if peer.is_ipv4() { "tcp" } else { "tcp6" };
+    let table = std::fs::read_to_string(format!("/proc/net/{name}")).ok()?;
+    let field = |line, index| str::split_whitespace(line).nth(index);
+    let line = table.lines().find(|it| field(it, 9) == Some(&inode))?;
+    u32::from_str_radix(field(line, 4)?.split_once(':')?.0, 16).ok()
 }
 
 #[cfg(not(target_os = "linux"))]
 pub(super) fn queued(_: &TcpStream) -> Option<u32> {
-    None
-}
-
-#[cfg(not(target_os = "linux"))]
-fn has_unsent(_: &TcpStream) -> Option<bool> {
     None
 }
 
