@@ -117,6 +117,12 @@ impl Stream {
         self.conn()
             .inspect(|state| state.connection().datagram_len_max())
     }
+
+    /// Returns what the peer has set with `Config::with_role`.
+    #[doc(hidden)]
+    pub fn peer_role(&self) -> Option<u8> {
+        self.conn().inspect(|state| state.connection().peer_role())
+    }
 }
 
 pub(super) fn check_max_age(age: Option<Duration>) -> io::Result<()> {

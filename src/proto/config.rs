@@ -97,6 +97,8 @@ pub struct Config {
     pub(crate) fast_handshake: bool,
     pub(crate) tcp: TcpMode,
     pub(crate) pool: bool,
+    /// Whether `datagram_max` is a [role](Config::with_role).
+    pub(crate) has_role: bool,
     pub(crate) max_burst_segments: u16,
     #[cfg(feature = "trace")]
     pub(crate) traces: Option<Traces>,
@@ -135,6 +137,7 @@ impl Default for Config {
             fast_handshake: true,
             tcp: TcpMode::Off,
             pool: false,
+            has_role: false,
             max_burst_segments: BURST_SEGMENTS,
             #[cfg(feature = "trace")]
             traces: None,
@@ -554,7 +557,16 @@ impl Config {
     /// The default is 65,455, and the maximum is 65,475.
     #[must_use]
     pub fn with_datagram_max(mut self, bytes: u16) -> Self {
-        self.datagram_max = bytes;
+        (self.datagram_max, self.has_role) = (bytes, false);
+        self
+    }
+
+    /// Tells the peer which part of the `aqueduct` command this is. The role travels in place of the
+    /// datagram limit (`docs/spec/TUNNEL.md`).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_role(mut self, role: u8) -> Self {
+        (self.datagram_max, self.has_role) = (role.into(), true);
         self
     }
 

@@ -36,8 +36,7 @@ pub struct Repairs {
 /// The code with which a client resets a stream to another kind of server.
 pub const WRONG_SERVER: u16 = 264;
 
-/// The kinds of server. None receives datagrams, so each announces its kind in the handshake, as the
-/// largest datagram that it accepts (`docs/spec/TUNNEL.md`).
+/// The kinds of server. Each announces its kind in the handshake, as its role (`docs/spec/TUNNEL.md`).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Server {
     Tunnel = 2,
@@ -47,12 +46,12 @@ pub enum Server {
 
 impl Server {
     pub fn announce(self, config: Config) -> Config {
-        config.with_datagram_max(self as u16)
+        config.with_role(self as u8)
     }
 
     /// Fails if the peer has announced another kind. A server that uses the library announces none.
     pub fn check(self, stream: &Stream) -> io::Result<()> {
-        let (found, name) = match stream.datagram_len_max() {
+        let (found, name) = match stream.peer_role() {
             Some(2 | 3) => (Server::Tunnel, "tunnel serve"),
             Some(64) => (Server::Receive, "receive"),
             Some(65) => (Server::Perf, "perf serve"),

@@ -164,7 +164,7 @@ fn tunnel_client_reaches_a_library_server() {
 fn program_with_a_small_datagram_limit_is_not_taken_for_a_tunnel() {
     let (sandbox, (target, to)) = (Sandbox::new(), target());
     let (_server, udp) = sandbox.serve(&format!("tunnel serve 127.0.0.1:0 --to {to} --insecure"));
-    for limit in [0, 1, 4, 48, 63, 66] {
+    for limit in [0, 1, 2, 3, 4, 48, 64, 65, 258] {
         let config = Config::new().with_datagram_max(limit);
         let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
         let program = listener.local_addr().unwrap();

@@ -45,7 +45,7 @@ impl Scene {
 
     /// Sends a request for the run with the ID of 16 zeros.
     fn request(&self, action: u8) -> Stream {
-        let config = Config::new().with_datagram_max(3);
+        let config = Config::new().with_role(3);
         let mut stream = Stream::connect_with(self.udp, &config).unwrap();
         let request = [&b"aqtunl\0\x03\x11"[..], &[0; 16], &[action]].concat();
         stream.write_all(&request).unwrap();

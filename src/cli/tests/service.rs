@@ -141,7 +141,7 @@ fn finished_client_repeats_its_last_ack() {
 
 #[test]
 fn server_of_version_2_is_asked_to_upgrade() {
-    let (sandbox, config) = (Sandbox::new(), Config::new().with_datagram_max(2));
+    let (sandbox, config) = (Sandbox::new(), Config::new().with_role(2));
     let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
     let udp = listener.local_addr().unwrap();
     let output = sandbox.run(&format!("tunnel connect {udp} --stdio --insecure"));

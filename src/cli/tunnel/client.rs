@@ -96,7 +96,7 @@ fn begin_run(server: &str, key: Option<&Path>) -> Option<(Run, Earlier)> {
 async fn check(dialer: &Dialer, name: &ServiceName) -> Result<(), Error> {
     let (mut remote, _permit) = dialer.open(Action::Check, name).await?;
     let confirmed = async {
-        if request::is_supported(&remote)? {
+        if request::is_supported(&remote) {
             request::confirmation(&mut remote).await?;
             return remote.set_linger(None);
         }

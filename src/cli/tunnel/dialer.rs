@@ -85,7 +85,7 @@ impl Dialer {
         let (run, action, name) = (Some(run), Action::End, ServiceName::default());
         let ended = async {
             stream.set_zero_linger()?;
-            if request::is_supported(&stream)? {
+            if request::is_supported(&stream) {
                 request::send(&mut stream, Request { run, action, name }).await?;
                 request::confirmation(&mut stream).await?;
                 stream.set_linger(None)?;

@@ -9,11 +9,11 @@ use std::ops::RangeInclusive;
 
 /// The datagram limit that this side announces. Programs choose limits too, so a later version must
 /// not take a further one.
-pub(super) const VERSION: u16 = 3;
+pub(super) const VERSION: u8 = 3;
 /// The first version whose requests can have a [`RunId`].
 const VERSION_WITH_RUNS: u8 = 3;
-/// The datagram limits that announce a version with requests. Any other limit means version 1.
-pub(super) const VERSIONS: RangeInclusive<usize> = 2..=3;
+/// The roles that announce a version with requests. Any other means version 1.
+pub(super) const VERSIONS: RangeInclusive<u8> = 2..=3;
 /// The size of the preface, the version and the length of the body.
 pub(super) const HEADER: usize = PREFACE.len() + 2;
 

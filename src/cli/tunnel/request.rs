@@ -10,27 +10,21 @@ use super::protocol::{Action, HEADER, Request, ServiceName, VERSIONS};
 use crate::transport::Server;
 
 /// Returns whether the peer has announced version 2 or later in the handshake.
-pub(super) fn is_supported(stream: &Stream) -> io::Result<bool> {
-    Ok(version(stream)? > 1)
+pub(super) fn is_supported(stream: &Stream) -> bool {
+    version(stream) > 1
 }
 
 /// Returns the peer's highest version.
-fn version(stream: &Stream) -> io::Result<usize> {
-    match (stream.datagram_len_max(), stream.failure()) {
-        (Some(limit), _) if VERSIONS.contains(&limit) => Ok(limit),
-        (Some(_), _) | (None, None) => Ok(1),
-        // A failed connection no longer tells the peer's limit.
-        (None, Some(_)) => Err(stream
-            .take_error()?
-            .unwrap_or(ErrorKind::NotConnected.into())),
-    }
+fn version(stream: &Stream) -> u8 {
+    let role = stream.blocking().peer_role();
+    role.filter(|it| VERSIONS.contains(it)).unwrap_or(1)
 }
 
 /// Sends `request`. A server of version 1 would pass it on to its target, and so gets nothing.
 pub(super) async fn send(stream: &mut Stream, request: Request) -> io::Result<()> {
     stream.set_zero_linger()?;
     Server::Tunnel.check(stream.blocking())?;
-    let why = match version(stream)? {
+    let why = match version(stream) {
         1 if request.name.is_empty() => return Ok(()),
         1 => "the server is not `tunnel serve`, so it has no named services; omit the name",
         2 => "the server is too old; upgrade it",
@@ -41,7 +35,7 @@ pub(super) async fn send(stream: &mut Stream, request: Request) -> io::Result<()
 
 /// Reads the client's request. A client of version 1 always connects to the unnamed target.
 pub(super) async fn read(stream: &mut Stream) -> io::Result<Request> {
-    if !is_supported(stream)? {
+    if !is_supported(stream) {
         let (action, name) = (Action::Connect, ServiceName::default());
         return Ok(Request {
             run: None,

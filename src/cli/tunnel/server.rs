@@ -224,8 +224,8 @@ impl Services {
         self.targets.get(name).ok_or_else(|| {
             // A client of version 1 reports only the reset codes that it knows.
             remote.abort(match request::is_supported(remote) {
-                Ok(true) => pipe::UNKNOWN_TARGET,
-                _ => pipe::NO_TARGET,
+                true => pipe::UNKNOWN_TARGET,
+                false => pipe::NO_TARGET,
             });
             Error::new(Code::Connect, format!("refused: there is no --to {name}"))
         })

@@ -60,7 +60,7 @@ pub(crate) struct Options {
 }
 
 pub(super) fn client_config(config: Config, outage: Outage) -> Config {
-    let config = config.with_nodelay(true).with_datagram_max(VERSION);
+    let config = config.with_nodelay(true).with_role(VERSION);
     outage.client(config, KEEPALIVE_IDLE, KEEPALIVE_INTERVAL)
 }
 

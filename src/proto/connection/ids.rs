@@ -29,6 +29,8 @@ struct Peer {
     has_tcp: bool,
     counts_marks: bool,
     is_in_pool: bool,
+    /// Zero means none.
+    role: u8,
     idle_probe_seconds: u16,
 }
 
@@ -44,12 +46,14 @@ impl Ids {
 
     pub(super) fn on_established(&mut self, peer: &Parameters) {
         debug_assert!(self.peer.is_none(), "a connection opens once");
+        let role = peer.dgram_max.filter(|_| !peer.has(Options::NO_ROLE));
         self.peer = Some(Peer {
             incarnation: peer.incarnation,
             cid: peer.cid,
             has_tcp: peer.has(Options::TCP),
             counts_marks: peer.has(Options::ECN_FEEDBACK),
             is_in_pool: peer.has(Options::POOL),
+            role: role.and_then(|it| it.try_into().ok()).unwrap_or(0),
             idle_probe_seconds: peer.features.map_or(0, Options::idle_probe_seconds),
         });
     }
@@ -89,6 +93,10 @@ impl Ids {
 
     pub(super) fn is_peer_in_pool(&self) -> bool {
         self.peer.is_some_and(|it| it.is_in_pool)
+    }
+
+    pub(super) fn peer_role(&self) -> Option<u8> {
+        self.peer.map(|it| it.role).filter(|it| *it > 0)
     }
 
     /// Returns the interval of the peer's idle probes, or zero if it has not told it.

@@ -107,6 +107,12 @@ impl Connection {
         }
     }
 
+    /// Returns what the peer has set with `Config::with_role`.
+    #[doc(hidden)]
+    pub fn peer_role(&self) -> Option<u8> {
+        self.ids.peer_role()
+    }
+
     /// Returns whether a probe timeout has packets to send.
     #[doc(hidden)]
     pub fn has_timeout_probe(&self) -> bool {

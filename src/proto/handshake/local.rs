@@ -64,8 +64,10 @@ impl Local {
 pub(crate) fn announced_options(config: &Config, incarnation: u64) -> Options<'static> {
     let has_tcp = config.tcp() != TcpMode::Off;
     let long_probe = config.idle_probe().filter(|it| *it > DEFAULT_IDLE_PROBE);
+    let mimics_role = !config.has_role && (1..256).contains(&config.datagram_max());
     let features = Options::features(config.is_secure(), config.fec(), has_tcp)
         | if config.pool() { Options::POOL } else { 0 }
+        | if mimics_role { Options::NO_ROLE } else { 0 }
         | long_probe.map_or(0, Options::idle_probe_bits);
     Options {
         max_ack_delay: Some(config.max_ack_delay()),

@@ -92,6 +92,8 @@ impl Options<'_> {
     pub(crate) const SPARSE: u32 = 128;
     /// The FEATURES bit for a server that is one of several behind a balancer.
     pub const POOL: u32 = 256;
+    /// The FEATURES bit for a sender whose DGRAM_MAX is below 256, but names no role.
+    pub(crate) const NO_ROLE: u32 = 512;
 
     /// Returns the upper half of FEATURES, which has the interval of idle probes in seconds.
     pub(crate) fn idle_probe_bits(interval: Duration) -> u32 {
