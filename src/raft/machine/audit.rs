@@ -135,6 +135,14 @@ impl Audit {
         }
     }
 
+    /// Notes that a snapshot has replaced this node's state, which had fallen too far behind.
+    pub fn on_replaced(&mut self) {
+        if let Some(split) = self.difference() {
+            tracing::warn!("this member was too far behind, and took a snapshot although {split}");
+        }
+        self.forget_own();
+    }
+
     /// Forgets the checksums of a state that has been replaced, or that [varies](Audit::varies).
     pub fn forget_own(&mut self) {
         self.own = Checksums::default();

@@ -44,7 +44,7 @@ impl Auditor {
     pub(super) fn on_replaced(&self, index: u64) {
         let mut sampler = self.sampler();
         sampler.on_replaced(index);
-        self.audit().forget_own();
+        self.audit().on_replaced();
     }
 }
 
