@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::schema::Schema;
-use super::{COMMAND_BYTES_MAX, Machine, StateMachine};
+use super::{COMMAND_BYTES_MAX, StateMachine};
 
 /// A query that a member passes to its leader. Its encoding is sent.
 #[derive(Debug, Serialize, Deserialize)]
@@ -28,16 +28,15 @@ pub(crate) struct Queries {
 }
 
 /// Like [`answer`], with an encoded query and an encoded answer.
-type AnswerEncoded = fn(&dyn Machine, bool, &[u8]) -> Result<Option<Bytes>, CodecError>;
+type AnswerEncoded = fn(&dyn Any, bool, &[u8]) -> Result<Option<Bytes>, CodecError>;
 
 /// Answers from a state of the version of `S`, if it `is_current`, or else from an earlier one if that
 /// is possible.
 pub(crate) fn answer<S: StateMachine>(
-    state: &dyn Machine,
+    state: &dyn Any,
     is_current: bool,
     query: &S::Query,
 ) -> Option<S::Answer> {
-    let state: &dyn Any = state;
     match is_current {
         true => state.downcast_ref().map(|it: &S| it.query(query)),
         false => S::previous().and_then(|it| it.0.query(state, query)),
@@ -72,7 +71,7 @@ impl Queries {
     /// Like [`answer`], for a query whose types have been [checked](Queries::check_types).
     pub(crate) fn answer(
         &self,
-        state: &dyn Machine,
+        state: &dyn Any,
         version: usize,
         query: &PassedQuery,
     ) -> Result<Option<Bytes>, CodecError> {

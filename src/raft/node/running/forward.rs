@@ -3,13 +3,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use aqueduct_rpc::msg::{Codec, Postcard, RpcError};
-use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::requests::{EncodeQuery, Forms, Served, Written};
+use super::requests::{EncodeQuery, Forms, Granted, Served, Written};
 use super::{Running, audit};
 use crate::local::Leader;
 use crate::machine::query::PassedQuery;
@@ -19,14 +18,6 @@ use crate::node::entry::{Operation, Outcome, Payload, Stage};
 use crate::node::error::RequestError;
 use crate::node::protocol::{PROPOSE, QUERY, READ_INDEX, Reply, WINDOW_FULL};
 use crate::node::window::AttemptError;
-
-/// What the leader gives a read.
-pub(super) enum Granted {
-    /// The index after which this node's state can answer.
-    Index(u64),
-    /// The encoded answer, unless the version of the leader's state has none.
-    Answer(Option<Bytes>),
-}
 
 /// What the attempts of one request have found.
 #[derive(Default)]

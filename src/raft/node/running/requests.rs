@@ -8,7 +8,6 @@ use bytes::Bytes;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::Running;
-use super::forward::Granted;
 use crate::local::{Leader, Members};
 use crate::machine::Response;
 use crate::node::backup::Backup;
@@ -16,6 +15,14 @@ use crate::node::entry::{Command, Outcome, Stage};
 use crate::node::error::RequestError;
 use crate::node::runtime::Boxed;
 use crate::node::store::StateGuard;
+
+/// What the leader gives a read.
+pub(super) enum Granted {
+    /// The index after which this node's state can answer.
+    Index(u64),
+    /// The encoded answer, unless the version of the leader's state has none.
+    Answer(Option<Bytes>),
+}
 
 pub(super) type Served<'a, T> = Boxed<'a, Result<T, RequestError>>;
 
