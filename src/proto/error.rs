@@ -226,11 +226,12 @@ pub enum CloseReason {
     /// data. No further report can arrive.
     #[error("the connection closed before the peer reported reading all data")]
     Ended,
-    /// The peer has no state for the connection, usually because it restarted. A balancer may also have
-    /// chosen another server of a pool that is not [declared](crate::Config::with_pool).
+    /// The peer has no state for the connection, usually because it restarted. Behind a balancer, other
+    /// servers have answered instead. In a [declared](crate::Config::with_pool) pool, a search has
+    /// failed to find the peer.
     #[error(
-        "the peer has no record of this connection; it may have restarted (servers behind a balancer \
-         need `Config::with_pool` or `--pool`)"
+        "the peer has no record of this connection; it may have restarted, or its balancer now \
+         chooses other servers (check that those have `--pool` or `Config::with_pool`)"
     )]
     Forgotten,
     /// The peer's host reported the port closed, usually because the process exited.

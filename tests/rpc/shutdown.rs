@@ -142,8 +142,9 @@ fn address_is_free_although_the_last_client_closes_during_the_shutdown() {
             scope.spawn(|| server.serve(&listener).unwrap());
             let stream = aqueduct::Stream::connect(address).unwrap();
             let client = msg::RpcClient::over(stream, Hello::default(), ClientConfig::default());
-            assert_eq!(client.unwrap().call(ECHO, "a".into()).unwrap(), "a");
+            let response = client.and_then(|it| it.call(ECHO, "a".into()));
             server.shutdown();
+            assert_eq!(response.unwrap(), "a");
             UdpSocket::bind(address).unwrap();
         });
     });

@@ -52,13 +52,13 @@ impl Demo {
             directory: tempfile::tempdir()?,
         };
         tokio::select! {
-                    biased;
-                    () = signals.wait() => {
-         aqueduct::set_exit_drain(signals::EXIT_DRAIN);
-         Err("interrupted".into())
+            biased;
+            () = signals.wait() => {
+                aqueduct::set_exit_drain(signals::EXIT_DRAIN);
+                Err("interrupted".into())
+            }
+            result = steps(&mut demo) => result,
         }
-                    result = steps(&mut demo) => result,
-                }
     }
 
     /// Starts this program again as the node at `port`, with that node's directory.

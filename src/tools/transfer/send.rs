@@ -98,15 +98,11 @@ impl Sender {
         if is_lost && !self.interrupt.is_requested() {
             stream.abort(ABANDONED);
         }
-        let is_interrupted = self.interrupt.is_requested();
-        transport::close(
-            stream,
-            if is_interrupted {
-                CLOSE_INTERRUPTED
-            } else {
-                CLOSE
-            },
-        );
+        let limit = match self.interrupt.is_requested() {
+            true => CLOSE_INTERRUPTED,
+            false => CLOSE,
+        };
+        transport::close(stream, limit);
         match result {
             Err(_) if self.interrupt.is_requested() => Err(Failure::Interrupted),
             Err(failure) => Err(refusal.unwrap_or(failure)),

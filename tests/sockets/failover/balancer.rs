@@ -140,7 +140,9 @@ fn connect_leaves_a_port_whose_syns_are_unanswered() {
                 (Client::Blocking(stream), local)
             };
             let server = accept(&pool);
-            assert_eq!(server.peer_addr().expect("open"), local.expect("open"));
+            let peer = server.peer_addr().expect("open");
+            let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+            assert_eq!(peer, local.expect("open"));
             network.connections.push((client, server));
             network.exchange_within(Duration::from_secs(10));
             assert!(pool[0].accept().is_err());

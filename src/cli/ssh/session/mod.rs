@@ -176,7 +176,7 @@ fn lacks_control_directory(settings: &Settings) -> bool {
         .get("ControlPath")
         .filter(|_| settings.is_on("ControlMaster"));
     let directory = path.and_then(|it| Path::new(it).parent());
-    directory.is_some_and(|it| access(&Path::new(".").join(it), Access::WRITE_OK).is_err())
+    directory.is_some_and(|it| access(Path::new(".").join(it), Access::WRITE_OK).is_err())
 }
 
 /// Returns the shell with which ssh can run the helpers. A service's account often has none.
