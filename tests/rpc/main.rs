@@ -2,6 +2,8 @@
 
 mod blocking;
 mod example;
+#[path = "../api/isolation.rs"]
+mod isolation;
 mod shutdown;
 mod simulated;
 mod tokio;

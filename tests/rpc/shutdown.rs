@@ -1,6 +1,7 @@
 //! `RpcServer::shutdown` frees the server's address, in both APIs.
 
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -13,6 +14,8 @@ use aqueduct_testkit::wait::bytes;
 use bytes::Bytes;
 use msg::tokio::{CallCx, RpcClient, RpcServer};
 use tokio::sync::Barrier;
+
+use crate::isolation::isolated;
 
 const ECHO: u16 = 1;
 /// Its handler meets the test at the barrier twice, and then responds.
@@ -124,12 +127,22 @@ fn blocking_server_leaves_serve_and_frees_the_address() {
     server.serve(&listener).unwrap();
 }
 
+/// Listens below the ephemeral ports, so that no other process is given the port once it is free.
+fn listen_on_a_low_port() -> aqueduct::Listener {
+    static COUNT: AtomicU32 = AtomicU32::new(0);
+    let bind = |_| {
+        let number = std::process::id() % 40 * 500 + COUNT.fetch_add(1, Ordering::Relaxed);
+        aqueduct::Listener::bind(format!("127.0.0.1:{}", 10_000 + number % 20_000)).ok()
+    };
+    (0..100).find_map(bind).expect("a free port")
+}
+
 /// Repeats `round` with a new server and listener, because the threads rarely meet at the wrong moment.
 fn repeat(rounds: usize, round: impl Fn(&msg::RpcServer, aqueduct::Listener, SocketAddr)) {
     for _ in 0..rounds {
         let echo = |_: &msg::CallCx, body| Ok(body);
         let server = msg::RpcServer::new(Hello::default(), ServerConfig::default(), echo);
-        let listener = aqueduct::Listener::bind("127.0.0.1:0").unwrap();
+        let listener = listen_on_a_low_port();
         let address = listener.local_addr().unwrap();
         round(&server, listener, address);
     }
@@ -137,7 +150,7 @@ fn repeat(rounds: usize, round: impl Fn(&msg::RpcServer, aqueduct::Listener, Soc
 
 #[test]
 fn address_is_free_although_the_last_client_closes_during_the_shutdown() {
-    repeat(500, |server, listener, address| {
+    let round = |server: &msg::RpcServer, listener: aqueduct::Listener, address| {
         thread::scope(|scope| {
             scope.spawn(|| server.serve(&listener).unwrap());
             let stream = aqueduct::Stream::connect(address).unwrap();
@@ -147,12 +160,13 @@ fn address_is_free_although_the_last_client_closes_during_the_shutdown() {
             assert_eq!(response.unwrap(), "a");
             UdpSocket::bind(address).unwrap();
         });
-    });
+    };
+    isolated(|| repeat(500, round));
 }
 
 #[test]
 fn address_is_free_although_another_thread_is_dropping_the_listener() {
-    repeat(500, |server, listener, address| {
+    let round = |server: &msg::RpcServer, listener: aqueduct::Listener, address| {
         listener.set_nonblocking(true).unwrap();
         let error = server.serve(&listener).unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
@@ -166,7 +180,8 @@ fn address_is_free_although_another_thread_is_dropping_the_listener() {
             server.shutdown();
             UdpSocket::bind(address).unwrap();
         });
-    });
+    };
+    isolated(|| repeat(500, round));
 }
 
 /// The client never closes, so each call waits for a second, and then both close the socket.
@@ -188,5 +203,5 @@ fn address_is_free_after_each_of_two_concurrent_shutdowns() {
             shut_down();
         });
     };
-    thread::scope(|scope| (0..16).for_each(|_| _ = scope.spawn(|| repeat(1, round))));
+    isolated(|| thread::scope(|scope| (0..16).for_each(|_| _ = scope.spawn(|| repeat(1, round)))));
 }
