@@ -42,7 +42,7 @@ fn stream_fails_at_another_server_of_an_undeclared_pool_and_names_the_setting() 
     assert!(
         error
             .to_string()
-            .contains("`Config::with_pool` or `--pool`")
+            .contains("`--pool` or `Config::with_pool`")
     );
 }
 
