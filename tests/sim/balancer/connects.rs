@@ -16,12 +16,19 @@ fn connect(pool: &mut Pool) -> (ConnectionKey, Duration) {
     let config = pool.config.clone().with_connect_timeout(secs(120));
     let key = pool.sim.connect_to(pool.client, pool.address, config, app);
     let key = key.expect("a valid address");
-    if !(pool.sim).run_until(secs(120), |sim| sim.report(key).opened_at.is_some()) {
-        pool.sim
-            .fail(&format!("{:?}", pool.sim.report(key).failure));
-    }
+    let is_open = (pool.sim).run_until(secs(120), |sim| sim.report(key).opened_at.is_some());
     let took = pool.sim.now() - began;
-    pool.expect_answers(&[key], secs(120));
+    if is_open {
+        pool.request(&[key], secs(120));
+    }
+    if !is_open || pool.answered(&[key]) == 0 {
+        // Heavy loss can outlast the 30 s of a handshake, on any port. That counts as the whole wait.
+        let failure = format!("{:?}", pool.sim.report(key).failure);
+        if !failure.contains("Secure(TimedOut)") && !failure.contains("Unconfirmed") {
+            pool.sim.fail(&failure);
+        }
+        return (key, secs(120));
+    }
     pool.sim.run_for(secs(30));
     let opened = pool
         .sim
@@ -80,6 +87,7 @@ fn further_ports_do_not_delay_a_connect_on_a_slow_path() {
     for (seed, config) in seeds(1, 2).zip(modes()) {
         for rtt in [900, 1_300, 2_500, 5_000].map(ms) {
             let [took, control] = times(seed, &config, &Link::new().delay(rtt / 2));
+            assert!(control < secs(120), "{rtt:?}");
             assert!(took <= control, "{rtt:?}: {took:?} instead of {control:?}");
         }
     }
@@ -93,7 +101,11 @@ fn further_ports_do_not_delay_connects_on_a_lossy_path() {
         .loss(Loss::random(0.3));
     for config in modes() {
         let all = seeds(1, tier(60, 1_000)).map(|seed| times(seed, &config, &link));
-        let [took, control] = all.fold([ms(0); 2], |sum, it| [sum[0] + it[0], sum[1] + it[1]]);
+        let all = Vec::from_iter(all);
+        let failed = [0, 1].map(|run| all.iter().filter(|it| it[run] == secs(120)).count());
+        println!("{} failed, and {} of the control", failed[0], failed[1]);
+        assert!(failed[0] <= failed[1] + all.len() / 200 && failed[0] <= all.len() / 50);
+        let [took, control] = [0, 1].map(|run| all.iter().map(|it| it[run]).sum::<Duration>());
         println!("{took:.1?} instead of {control:.1?}");
         // The two runs of a seed lose different packets.
         assert!(took <= control.mul_f64(1.1));
