@@ -62,6 +62,7 @@ pub struct Bottleneck {
     queue_bytes: Option<u64>,
     mark_above: Option<u64>,
     policer: Option<Policer>,
+    refill_every: Duration,
     burst_every: Duration,
     has_codel: bool,
 }
@@ -122,6 +123,14 @@ impl Bottleneck {
             rate_bits: bits_per_second.max(1),
             bucket_bytes,
         });
+        self
+    }
+
+    /// Refills the [policer's](Bottleneck::policer) bucket at this interval, as hardware does, instead
+    /// of continuously. A bucket that holds less than one refill lowers the policer's rate.
+    #[must_use]
+    pub fn refill_every(mut self, time: Duration) -> Self {
+        self.refill_every = time;
         self
     }
 
@@ -300,6 +309,8 @@ impl BottleneckState {
         let Some(policer) = self.config.policer else {
             return true;
         };
+        let tick = u64::try_from(self.config.refill_every.as_nanos()).unwrap_or(u64::MAX);
+        let now = Time::from_nanos(now.as_nanos() - now.as_nanos().checked_rem(tick).unwrap_or(0));
         // The bucket's level is stored as the time at which it will be full again.
         let full_at = self.full_at.max(now) + transmission_time(bytes, policer.rate_bits);
         if full_at - now > transmission_time(policer.bucket_bytes, policer.rate_bits) {

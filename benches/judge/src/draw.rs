@@ -7,7 +7,10 @@ use aqueduct_sim::{Bottleneck, Link, Loss, Rng};
 
 use crate::capacity::{self, Capacity, SLOT_BITS};
 use crate::linux_bbr::linux_bbr;
-use crate::scenario::{Flow, Load, Scenario, Uplink};
+use crate::scenario::{Fade, Flow, Load, Scenario, Uplink};
+
+/// The time that the full queue of a link before a policer takes to drain.
+const LINE_QUEUE: Duration = Duration::from_millis(100);
 
 /// A family of scenarios.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -30,8 +33,18 @@ pub enum Kind {
     OneWayLoss,
     /// 1 to 10% loss of data alone, on a link that may be near, uneven, shallow or policed
     Wireless,
-    /// A token bucket without a queue
+    /// 30 to 55% scattered loss of data alone
+    HeavyLoss,
+    /// The ten seconds after a fade: 40 to 90% loss for 1 to 6 s, with 0.5 to 5% before and after
+    Fade,
+    /// The same for one to eight streams through a token bucket
+    FadePolicer,
+    /// The same for one to eight streams beside one to eight CUBIC flows
+    FadeNeighbors,
+    /// A token bucket that refills in ticks, behind a faster link
     Policer,
+    /// One to eight streams through a bucket that lasts for seconds at the rate of that link
+    Throttled,
     /// One CUBIC flow, which starts earlier or later
     Cubic,
     /// One BBR flow, which starts earlier or later
@@ -100,7 +113,19 @@ impl Kind {
             Kind::Loss => draft.add_loss(true),
             Kind::OneWayLoss => draft.add_loss(false),
             Kind::Wireless => draft.set_wireless(),
+            Kind::HeavyLoss => draft.set_heavy_loss(),
+            Kind::Fade => draft.add_fade(),
+            Kind::FadePolicer => {
+                draft.add_policer();
+                draft.add_fade();
+                draft.set_streams(1);
+            }
+            Kind::FadeNeighbors => {
+                draft.add_fade();
+                draft.add_neighbors();
+            }
             Kind::Policer => draft.add_policer(),
+            Kind::Throttled => draft.set_throttled(),
             Kind::Cubic => draft.add_flows(1, Some(Congestion::Cubic)),
             Kind::Bbr => draft.add_flows(1, Some(Congestion::Bbr)),
             Kind::Peers => {
@@ -182,7 +207,10 @@ impl Draft {
             NarrowUplink | BothWays | Neighbors | LinuxBbr | Codel | CodelJitter | Crowded => {
                 [[2.0, 20.0], [10.0, 150.0], [0.5, 10.0]]
             }
-            SharedPolicer | CubicPolicer => [[0.5, 10.0], [10.0, 150.0], [1.0, 1.0]],
+            SharedPolicer | CubicPolicer | FadePolicer => [[0.5, 10.0], [10.0, 150.0], [1.0, 1.0]],
+            Throttled => [[0.128, 2.0], [10.0, 150.0], [1.0, 1.0]],
+            HeavyLoss => [[2.0, 20.0], [10.0, 100.0], [0.5, 10.0]],
+            Fade | FadeNeighbors => [[3.0, 30.0], [10.0, 200.0], [0.3, 10.0]],
             Wireless => [[2.0, 100.0], [2.0, 200.0], [1.0, 1.0]],
             Near => [[5.0, 50.0], [0.3, 1.5], [100.0, 1_000.0]],
             Shallow => [[20.0, 100.0], [10.0, 40.0], [0.05, 0.3]],
@@ -203,6 +231,9 @@ impl Draft {
             Cubic | Bbr | Peers | Neighbors | LinuxBbr | Codel => (5.0, 30.0),
             CodelJitter | Crowded | CubicPolicer => (5.0, 30.0),
             NarrowUplink | BothWays | SharedPolicer => (5.0, 15.0),
+            HeavyLoss => (20.0, 20.0),
+            Throttled => (1.0, 30.0),
+            Fade | FadePolicer | FadeNeighbors => (4.0, 10.0),
             _ => (2.0, (500.0 * SLOT_BITS / rate).max(6.0)),
         };
         let scenario = Scenario {
@@ -216,6 +247,7 @@ impl Draft {
             rtt,
             loss: 0.0,
             links: [(); 2].map(|()| Link::new().delay(rtt / 2)),
+            fade: None,
             uplink: None,
             flows: vec![Flow::default()],
             load: Load::Bulk {
@@ -320,14 +352,53 @@ impl Draft {
         }
     }
 
+    fn set_heavy_loss(&mut self) {
+        let rate = log_uniform(&mut self.rng, [0.3, 0.55]);
+        self.set_loss([rate, 0.0], 1.0);
+        self.add_jitter(Duration::from_millis(3));
+    }
+
+    /// Half of the paths lose as many ACKs as data, both in the fade and outside it.
+    fn add_fade(&mut self) {
+        let [usual, heavy, seconds] =
+            [[0.005, 0.05], [0.4, 0.9], [1.0, 6.0]].map(|it| log_uniform(&mut self.rng, it));
+        let acks = f64::from(self.rng.chance(0.5));
+        self.set_loss([usual, usual * acks], 1.0);
+        self.add_jitter(Duration::from_millis(3));
+        self.scenario.fade = Some(Fade {
+            loss: [heavy, heavy * acks],
+            time: Duration::from_secs_f64(seconds),
+        });
+        self.scenario.label += &format!(", fade of {heavy:.2} for {seconds:.1} s");
+    }
+
     fn add_policer(&mut self) {
-        let seconds = log_uniform(&mut self.rng, [0.01, 1.0]);
-        let (rate, bucket) = (
-            self.rate as u64,
-            (self.rate / 8.0 * seconds).max(6e3) as u64,
+        let [seconds, speedup] =
+            [[0.01, 1.0], [1.2, 20.0]].map(|it| log_uniform(&mut self.rng, it));
+        self.set_policer(seconds, speedup);
+    }
+
+    /// The bucket runs out after the flows have measured the link before it.
+    fn set_throttled(&mut self) {
+        let [seconds, speedup] = [[2.0, 6.0], [3.0, 40.0]].map(|it| log_uniform(&mut self.rng, it));
+        self.set_policer(seconds * (speedup - 1.0), speedup);
+        self.set_streams(1);
+    }
+
+    /// Sets a bucket that holds `seconds` at the policer's rate. The link before it is `speedup` times
+    /// as fast, and spreads the packets that left together.
+    fn set_policer(&mut self, seconds: f64, speedup: f64) {
+        let bucket = (self.rate / 8.0 * seconds).max(6e3) as u64;
+        let tick = log_uniform(&mut self.rng, [0.000_1, 0.01]).min(seconds / 2.0);
+        let (tick, line) = (Duration::from_secs_f64(tick), self.rate * speedup);
+        let it = &mut self.scenario;
+        it.bottleneck = (Bottleneck::new().policer(self.rate as u64, bucket)).refill_every(tick);
+        it.links[0] = (it.links[0].clone().rate_bits(line as u64))
+            .queue_bytes((line / 8.0 * LINE_QUEUE.as_secs_f64()).max(6e3) as u64);
+        it.label += &format!(
+            ", bucket of {bucket} bytes refilled every {tick:.1?}, behind {:.1} Mbit/s",
+            line / 1e6
         );
-        self.scenario.bottleneck = Bottleneck::new().rate_bits(rate * 10).policer(rate, bucket);
-        self.scenario.label += &format!(", bucket of {bucket} bytes");
     }
 
     fn add_flows(&mut self, count: usize, rival: Option<Congestion>) {

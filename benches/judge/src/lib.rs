@@ -15,5 +15,5 @@ pub use baseline::{Baseline, Change};
 pub use capacity::Capacity;
 pub use draw::Kind;
 pub use linux_bbr::linux_bbr;
-pub use scenario::{Flow, Load, Scenario, Score, Uplink};
+pub use scenario::{Fade, Flow, Load, Scenario, Score, Uplink};
 pub use summary::Summary;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use aqueduct_proto::config::Config;
 use aqueduct_proto::congestion::Congestion;
 use aqueduct_proto::time::Time;
-use aqueduct_sim::{Bottleneck, BottleneckId, ConnectionKey, HostId, Link, Report, Sim};
+use aqueduct_sim::{Bottleneck, BottleneckId, ConnectionKey, HostId, Link, Loss, Report, Sim};
 
 use crate::apps::{Sink, Source};
 use crate::capacity::Capacity;
@@ -34,12 +34,23 @@ pub struct Scenario {
     pub loss: f64,
     /// The links for data and for ACKs.
     pub links: [Link; 2],
+    /// The heavy loss that comes between the warm-up and the measurement, if any.
+    pub fade: Option<Fade>,
     /// The bottleneck that the ACKs pass, if any.
     pub uplink: Option<Uplink>,
     /// The flows, each between its own two hosts.
     pub flows: Vec<Flow>,
     /// What each scored flow sends. A competitor sends one endless stream.
     pub load: Load,
+}
+
+/// A time of heavy loss, after which the links are as they were before.
+#[derive(Clone, Debug)]
+pub struct Fade {
+    /// The fractions of the data and of the ACKs that are lost.
+    pub loss: [f64; 2],
+    /// How long it lasts.
+    pub time: Duration,
 }
 
 /// A bottleneck on the reverse path.
@@ -121,6 +132,12 @@ struct Running {
 }
 
 impl Running {
+    fn set_links(&self, sim: &mut Sim, links: &[Link; 2]) {
+        for (from, link) in links.iter().enumerate() {
+            sim.change_link(self.hosts[from], self.hosts[1 - from], |_| link.clone());
+        }
+    }
+
     /// Returns the IP bytes that each host has sent.
     fn sent(&self, sim: &Sim) -> [u64; 2] {
         let links = [0, 1].map(|from| sim.link_stats(self.hosts[from], self.hosts[1 - from]));
@@ -164,6 +181,12 @@ impl Scenario {
                 flows.iter().all(|it| has_begun(it, sim))
             });
             sim.run_for(warm_up);
+        }
+        if let Some(fade) = &self.fade {
+            let faded = [0, 1].map(|it| links[it].clone().loss(Loss::random(fade.loss[it])));
+            flows.iter().for_each(|it| it.set_links(&mut sim, &faded));
+            sim.run_for(fade.time);
+            flows.iter().for_each(|it| it.set_links(&mut sim, &links));
         }
         sim.reset_queue_meter(queue);
         for flow in flows.iter_mut().chain(&mut upload) {

@@ -167,6 +167,20 @@ fn policer_enforces_token_bucket_limit() {
 }
 
 #[test]
+fn policer_refills_only_at_its_ticks() {
+    let policer = Bottleneck::new().policer(8_000_000, 20_000);
+    let mut fixture = Fixture::new(policer.refill_every(Duration::from_millis(10)));
+    let mut burst = |millis| {
+        let at = Time::ZERO + Duration::from_millis(millis);
+        (0..30).filter(|_| fixture.enter(at, 0, 1_000)).count()
+    };
+    assert_eq!(
+        [0, 9, 10, 19, 25, 60].map(&mut burst),
+        [20, 0, 10, 0, 10, 20]
+    );
+}
+
+#[test]
 fn idle_policer_refills_up_to_bucket_size() {
     let mut fixture = Fixture::new(Bottleneck::new().policer(8_000_000, 5_000));
     let burst = |fixture: &mut Fixture, at| (0..10).filter(|_| fixture.enter(at, 0, 1_000)).count();

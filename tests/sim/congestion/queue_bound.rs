@@ -43,6 +43,7 @@ fn deep_queue(seed: u64) -> Scenario {
         rtt: ms(30),
         loss: 0.0,
         links: [(); 2].map(|()| Link::new().delay(ms(15))),
+        fade: None,
         uplink: None,
         flows: vec![Flow::default()],
         load: Load::Bulk {

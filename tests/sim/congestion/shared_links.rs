@@ -18,6 +18,7 @@ fn path(rate: u64, rtt_ms: u64, queue: u64) -> Scenario {
         rtt: ms(rtt_ms),
         loss: 0.0,
         links: [(); 2].map(|()| Link::new().delay(ms(rtt_ms) / 2).jitter(ms(rtt_ms) / 80)),
+        fade: None,
         uplink: None,
         flows: vec![Flow::default()],
         load: Load::Bulk {
