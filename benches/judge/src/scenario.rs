@@ -114,7 +114,8 @@ pub struct Score {
     pub mtu: u16,
     /// The 95th percentile of a packet's time in the queue.
     pub delay: Duration,
-    /// The fraction of the scored flows' bytes that neither the data nor random loss required.
+    /// The fraction of the scored flows' bytes that neither the data nor random loss required. It
+    /// counts from the end of a fade, or else from the start.
     pub waste: f64,
     /// The number of packets that overflowed the queue.
     pub overflowed: u64,
@@ -129,6 +130,8 @@ struct Running {
     keys: Vec<ConnectionKey>,
     read_in_warm_up: u64,
     sent_in_warm_up: [u64; 2],
+    /// The bytes that had been read, and that were [settled](Running::settled), when a fade ended.
+    until_fade_ended: [u64; 2],
 }
 
 impl Running {
@@ -142,6 +145,13 @@ impl Running {
     fn sent(&self, sim: &Sim) -> [u64; 2] {
         let links = [0, 1].map(|from| sim.link_stats(self.hosts[from], self.hosts[1 - from]));
         links.map(|it| it.entered_bytes + it.entered * HEADER_BYTES)
+    }
+
+    /// Returns the bytes of the sender's datagrams that are no longer in flight.
+    fn settled(&self, sim: &Sim) -> u64 {
+        let infos = self.keys.iter().filter_map(|key| sim.info(*key));
+        let in_flight: u64 = infos.map(|it| it.bytes_in_flight).sum();
+        sim.link_stats(self.hosts[0], self.hosts[1]).entered_bytes - in_flight
     }
 
     /// Returns the number of streams whose connect has not failed.
@@ -186,7 +196,10 @@ impl Scenario {
             let faded = [0, 1].map(|it| links[it].clone().loss(Loss::random(fade.loss[it])));
             flows.iter().for_each(|it| it.set_links(&mut sim, &faded));
             sim.run_for(fade.time);
-            flows.iter().for_each(|it| it.set_links(&mut sim, &links));
+            for flow in &mut flows {
+                flow.set_links(&mut sim, &links);
+                flow.until_fade_ended = [flow.read(&sim), flow.settled(&sim)];
+            }
         }
         sim.reset_queue_meter(queue);
         for flow in flows.iter_mut().chain(&mut upload) {
@@ -251,6 +264,7 @@ impl Scenario {
             keys: (0..count).map(connect).collect(),
             read_in_warm_up: 0,
             sent_in_warm_up: [0; 2],
+            until_fade_ended: [0; 2],
         }
     }
 
@@ -264,15 +278,12 @@ impl Scenario {
         };
         let scored = || flows.iter().filter(|it| it.is_scored);
         let mean = flows.iter().map(measured).sum::<f64>() / flows.len() as f64;
-        let sent = |it: &Running| {
-            let infos = it.keys.iter().filter_map(|key| sim.info(*key));
-            let in_flight = match self.load {
-                Load::Bulk { .. } => infos.map(|it| it.bytes_in_flight).sum(),
-                Load::Transfers { .. } => 0,
-            };
-            sim.link_stats(it.hosts[0], it.hosts[1]).entered_bytes - in_flight
+        let sent = |it: &Running| match self.load {
+            Load::Bulk { .. } => it.settled(sim).saturating_sub(it.until_fade_ended[1]),
+            Load::Transfers { .. } => sim.link_stats(it.hosts[0], it.hosts[1]).entered_bytes,
         };
-        let needed = scored().map(|it| it.read(sim)).sum::<u64>() as f64 / useful;
+        let read = |it: &Running| it.read(sim) - it.until_fade_ended[0];
+        let needed = scored().map(read).sum::<u64>() as f64 / useful;
         let rivals = || flows.iter().filter(|it| !it.is_scored);
         let [data, acks] = [0, 1].map(|from| {
             scored()
