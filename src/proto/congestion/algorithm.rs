@@ -97,6 +97,14 @@ impl Algorithm {
         matches!(self, Algorithm::Bbr(bbr) if bbr.is_path_lossy())
     }
 
+    /// Returns the highest rate of random loss for which the controller has evidence.
+    pub(crate) fn random_loss(&self) -> f64 {
+        match self {
+            Algorithm::Bbr(bbr) => bbr.random_loss(),
+            _ => 0.0,
+        }
+    }
+
     /// Replaces `Auto` with BBR or CUBIC, if `sample` shows which suits the path.
     #[cold]
     fn decide(&mut self, sample: &AckSample) {

@@ -34,20 +34,32 @@ pub(super) struct AckLoss {
     tally: Tally,
     /// The number of data packets for which lost ACKs are still ignored.
     ignored_for: f64,
+    /// The ACKs since [`AckLoss::end_round`] was last called.
+    round: Tally,
 }
 
 impl AckLoss {
+    /// Starts again from these ACKs.
+    pub(super) fn of(tally: Tally) -> Self {
+        AckLoss {
+            tally,
+            ..AckLoss::default()
+        }
+    }
+
+    /// Returns the ACKs of the round trip that has just ended.
+    pub(super) fn end_round(&mut self) -> Tally {
+        std::mem::take(&mut self.round)
+    }
+
     /// Records an ACK, and how many are missing just before it. `None` means that it arrived late,
     /// so that it was counted as lost by mistake.
     pub(super) fn on_packet(&mut self, missing: Option<u64>) {
         let Some(missing) = missing else {
             self.tally.lost = (self.tally.lost - 1.0).max(0.0);
+            self.round.lost = (self.round.lost - 1.0).max(0.0);
             return;
         };
-        if missing == 0 && self.tally.lost == 0.0 {
-            self.tally.all = (self.tally.all + 1.0).min(MEMORY_PACKETS);
-            return;
-        }
         let lost = float(missing.min(GAP_MAX));
         let gap = Tally {
             lost,
@@ -55,6 +67,11 @@ impl AckLoss {
             squares: lost * lost,
             bursts: lost.min(1.0),
         };
+        self.round = self.round.blend(1.0, gap);
+        if missing == 0 && self.tally.lost == 0.0 {
+            self.tally.all = (self.tally.all + 1.0).min(MEMORY_PACKETS);
+            return;
+        }
         let factor = self.tally.burst().clamp(1.0, MEMORY_FACTOR_MAX);
         self.tally.add(gap, MEMORY_PACKETS * factor);
     }
