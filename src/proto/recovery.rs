@@ -305,6 +305,11 @@ impl Recovery {
         self.losses.rate().get()
     }
 
+    /// Returns the highest rate of random loss for which the controller has evidence.
+    pub(crate) fn random_loss(&self) -> f64 {
+        self.control.controller().random_loss()
+    }
+
     /// Returns false if [`Recovery::loss_rate`] is certain to be `None`.
     pub(crate) fn has_recent_loss(&self) -> bool {
         self.losses.rate().has_recent_loss()

@@ -6,15 +6,22 @@ use crate::wire::len_u64;
 
 /// The accepted probability that a block needs a retransmission despite its repair packets.
 const FAILURE_MAX: f64 = 0.001;
-/// The highest loss rate at which FEC is used. Higher loss is unlikely to be random, and behind a
+/// The highest loss rate at which FEC is used without evidence that the loss is random. Behind a
 /// policer, redundancy would only increase it.
-pub(super) const LOSS_MAX: f64 = 0.15;
+const UNEXPLAINED_LOSS_MAX: f64 = 0.15;
+/// The highest loss rate at which FEC is used at all. A packet then needs eight repair packets.
+const LOSS_MAX: f64 = 0.45;
 /// The longest block, in packets, for which the distribution of its losses is summed.
 const SUMMED_PACKETS_MAX: u16 = 1_024;
 /// The loss rate was measured over about this many packets.
 const MEASURED_PACKETS: f64 = 750.0;
 /// With as many cells as missing symbols, some cells would depend on the others.
 const SPARE_CELLS: usize = 4;
+
+/// Returns whether repair can help at the rate `loss`, if up to the rate `random` is known to be random.
+pub(crate) fn is_repairable(loss: f64, random: f64) -> bool {
+    loss <= random.clamp(UNEXPLAINED_LOSS_MAX, LOSS_MAX)
+}
 
 /// Returns the number of repair packets needed to protect a block. `packets` is the number of data
 /// packets in the block, and `loss` is the path's loss rate.
@@ -71,7 +78,9 @@ mod tests {
             (1, 0.01, 1),
             (1, 0.05, 2),
             (1, 0.15, 3),
-            (15, 0.16, 0),
+            (1, 0.3, 5),
+            (1, 0.45, 8),
+            (15, 0.46, 0),
             (15, 0.01, 2),
             (15, 0.05, 5),
         ] {
@@ -84,6 +93,6 @@ mod tests {
         let cells =
             [2_000, 20_000, 100_000, 1_000_000, 20_000_000].map(|it| sparse_cells(it, 1_440, 0.02));
         assert_eq!(cells, [52, 76, 148, 900, 15_624]);
-        assert_eq!(sparse_cells(20_000_000, 1_440, 0.16), 0);
+        assert_eq!(sparse_cells(20_000_000, 1_440, 0.46), 0);
     }
 }

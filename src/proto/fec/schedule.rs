@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::format::{self, HEADER_BYTES, MARK, NOTICE, copy_payload};
-use super::redundancy::{LOSS_MAX, sparse_cells};
+use super::redundancy::sparse_cells;
 use super::sparse::{CELLS_MAX, SparseRepair};
 use super::{SlidingRepair, Spare, repair_packets};
 use crate::limits::REPAIR_BLOCK_BYTES_MAX;
@@ -158,7 +158,7 @@ impl Schedule {
 
     /// Returns whether a retransmission that is still unacknowledged should get a copy.
     pub(crate) fn wants_copy(&mut self, flight: &Flight, buffer: &SendBuffer) -> bool {
-        flight.loss <= LOSS_MAX && flight.timeouts == 0 && self.next_copy(buffer).is_some()
+        flight.timeouts == 0 && self.next_copy(buffer).is_some()
     }
 
     /// Takes up to `max` bytes of that retransmission.

@@ -3,16 +3,17 @@
 //! Repair packets are numbered and congestion-controlled like any others. A packet whose data was
 //! recovered stays unacknowledged, so its loss still reaches the congestion controller (RFC 9265).
 //!
-//! They stop above 15% loss, and if they are lost twice as often as packets on average, which is the
-//! sign of a policer. They also stop while more packets are late by a whole RTT than are lost, because
-//! the link's pauses then set the tail latency.
+//! They stop above 15% loss, unless the congestion controller knows that loss to be random. They stop
+//! if they are lost twice as often as packets on average, which is the sign of a policer. They also stop
+//! while more packets are late by a whole RTT than are lost, because the link's pauses then set the tail
+//! latency.
 
 use std::ops::Range;
 
 use super::header::WithAck;
 use super::plan::{ACK_BLOCK_MAX, Plan};
 use crate::connection::Connection;
-use crate::fec::{Due, Flight, Load, RTT_MIN};
+use crate::fec::{Due, Flight, Load, RTT_MIN, is_repairable};
 use crate::recovery::{Admission, Contents};
 use crate::time::{Time, Timer};
 use crate::trace::Event;
@@ -37,7 +38,10 @@ impl Connection {
         if !self.recovery.has_lost_packets() && schedule.announce(&flight, unsent) {
             return Some(Plan::Repair);
         }
-        if !is_idle || self.recovery.bytes_in_flight() > schedule.spare.limit() {
+        if !is_idle
+            || !is_repairable(flight.loss, self.recovery.random_loss())
+            || self.recovery.bytes_in_flight() > schedule.spare.limit()
+        {
             return None;
         }
         let expected = schedule.expected_len(&flight);
