@@ -7,7 +7,7 @@ use std::io::Write;
 use std::thread;
 use std::time::Instant;
 
-use aqueduct::congestion::{AckSample, Congested, Controller};
+use aqueduct::protocol::congestion::{AckSample, Congested, Controller};
 use aqueduct::{Config, Congestion, Listener, Stream};
 use clap::Parser;
 

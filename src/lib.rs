@@ -150,9 +150,6 @@ pub use aqueduct_proto::{
 };
 #[doc(inline)]
 pub use aqueduct_proto::{config, error};
-// The reference lists these in `protocol`, apart from what applications use.
-#[doc(hidden)]
-pub use aqueduct_proto::{congestion, connection, crypto, drive, endpoint, limits, time, wire};
 #[cfg(feature = "raft")]
 #[doc(inline)]
 pub use aqueduct_raft as raft;
@@ -167,8 +164,8 @@ pub mod protocol {
     //! The sans-I/O core, for custom drivers, congestion controllers and fuzzers. Most applications
     //! do not need it.
     //!
-    //! Each of these modules is also at the crate root, as in `aqueduct::drive`. A custom driver uses
-    //! [`drive`], as aqueduct's own do. `docs/UPGRADING.md` says which items later releases keep.
+    //! A custom driver uses [`drive`], as aqueduct's own do. A later release may change any item here
+    //! that neither the manual nor an example names.
     #[doc(inline)]
     pub use aqueduct_proto::{congestion, connection, crypto, drive, endpoint, limits, time, wire};
 }

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig};
-use aqueduct::connection::{Carrier, Connection};
-use aqueduct::drive::{Buffer, Destination, Handshakes, OneSocket, Origin, Received, Room, flush};
-use aqueduct::endpoint::{Endpoint, Handle, Listening};
-use aqueduct::time::Time;
-use aqueduct::wire::{Batch, Meta, Slab, Transport};
+use aqueduct::protocol::connection::{Carrier, Connection};
+use aqueduct::protocol::drive::{
+    Buffer, Destination, Handshakes, OneSocket, Origin, Received, Room, flush,
+};
+use aqueduct::protocol::endpoint::{Endpoint, Handle, Listening};
+use aqueduct::protocol::time::Time;
+use aqueduct::protocol::wire::{Batch, Meta, Slab, Transport};
 
 /// The largest UDP payload over IPv4 on Ethernet.
 const DATAGRAM: u16 = 1_472;

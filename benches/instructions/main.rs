@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use aqueduct::Config;
 use aqueduct::config::BusyPoll;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct_benchkit::placement::Placement;
 use aqueduct_benchkit::records::Output;
 use aqueduct_secure::{PrivateKey, Security};

@@ -3,11 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use aqueduct::connection::{Carrier, Connection};
-use aqueduct::drive::{Destination, Handshakes, OneSocket, Origin, Received, Room, flush};
-use aqueduct::endpoint::{ConnectError, Endpoint, Handle, Listening};
-use aqueduct::time::Time;
-use aqueduct::wire::{Batch, Meta};
+use aqueduct::protocol::connection::{Carrier, Connection};
+use aqueduct::protocol::drive::{
+    Destination, Handshakes, OneSocket, Origin, Received, Room, flush,
+};
+use aqueduct::protocol::endpoint::{ConnectError, Endpoint, Handle, Listening};
+use aqueduct::protocol::time::Time;
+use aqueduct::protocol::wire::{Batch, Meta};
 use aqueduct::{Config, Transport};
 
 pub(crate) struct Host {

@@ -15,8 +15,8 @@ use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
 use aqueduct::Config;
-use aqueduct::connection::{ReadError, WriteError};
-use aqueduct::time::Time;
+use aqueduct::protocol::connection::{ReadError, WriteError};
+use aqueduct::protocol::time::Time;
 
 use self::host::Host;
 

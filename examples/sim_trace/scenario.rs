@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::{Link, Sim, apps};
 use aqueduct::trace::Traces;
 use clap::ValueEnum;

@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use aqueduct::limits::ACK_RANGES_DECODE_MAX;
-use aqueduct::wire::{self, PacketNumber};
+use aqueduct::protocol::limits::ACK_RANGES_DECODE_MAX;
+use aqueduct::protocol::wire::{self, PacketNumber};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 

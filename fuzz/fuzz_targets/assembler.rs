@@ -3,8 +3,8 @@
 
 #![no_main]
 
-use aqueduct::limits::{CHUNK_BYTES, GAPS_MAX};
-use aqueduct::wire::Offset;
+use aqueduct::protocol::limits::{CHUNK_BYTES, GAPS_MAX};
+use aqueduct::protocol::wire::Offset;
 use aqueduct_proto::fuzzing::{Assembler, AssemblerError, Inserted};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;

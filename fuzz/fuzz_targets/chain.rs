@@ -8,7 +8,7 @@ use aqueduct::chain::internal::{
 };
 use aqueduct::chain::{Chain, Member, Store};
 use aqueduct::msg::{Codec, Postcard};
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     if let Ok(chain) = Chain::decode(bytes) {

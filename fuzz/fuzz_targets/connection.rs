@@ -8,13 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::config::{Config, Keepalive};
-use aqueduct::connection::{ActiveOpen, Carrier, Connection, IcmpError, Linger, PassiveOpen};
-use aqueduct::drive::{Buffer, OneSocket, Received, Room, flush};
-use aqueduct::endpoint::Endpoint;
 use aqueduct::error::{CloseReason, ResetCode};
-use aqueduct::limits::{CHUNK_BYTES, DATAGRAM_BYTES_QUEUED_MAX};
-use aqueduct::time::Time;
-use aqueduct::wire::{
+use aqueduct::protocol::connection::{
+    ActiveOpen, Carrier, Connection, IcmpError, Linger, PassiveOpen,
+};
+use aqueduct::protocol::drive::{Buffer, OneSocket, Received, Room, flush};
+use aqueduct::protocol::endpoint::Endpoint;
+use aqueduct::protocol::limits::{CHUNK_BYTES, DATAGRAM_BYTES_QUEUED_MAX};
+use aqueduct::protocol::time::Time;
+use aqueduct::protocol::wire::{
     self, AckFields, Batch, ConnectionId, Flags, Kind, Meta, Offset, Opening, Options,
     PacketBuilder, PacketNumber, TruncatedNumber, Window, integrity,
 };
@@ -153,7 +155,7 @@ impl Driver {
             + 2 * DATAGRAM_BYTES_QUEUED_MAX
             // Forward error correction keeps a copy of data that the application has already read,
             // and coding symbols for both directions.
-            + aqueduct::limits::REPAIR_HISTORY_BYTES_MAX
+            + aqueduct::protocol::limits::REPAIR_HISTORY_BYTES_MAX
             + window.max(40 << 10)
             + buffer.max(40 << 10);
         Driver {
@@ -219,7 +221,7 @@ impl Driver {
         if let Ok(packet) = wire::decode(&bytes) {
             let is_empty = matches!(&packet.body, wire::Body::Data(it) if it.payload.is_empty());
             if is_empty && !packet.flags.fin {
-                let bytes = aqueduct::limits::REMAINDER_BYTES_MAX;
+                let bytes = aqueduct::protocol::limits::REMAINDER_BYTES_MAX;
                 self.remainder_max = usize::try_from(bytes).expect("fits");
             }
         }

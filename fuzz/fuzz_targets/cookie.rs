@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aqueduct::config::{Config, EndpointConfig};
-use aqueduct::drive::{Destination, Received};
-use aqueduct::endpoint::{Endpoint, Listening};
-use aqueduct::time::Time;
-use aqueduct::wire::{
+use aqueduct::protocol::drive::{Destination, Received};
+use aqueduct::protocol::endpoint::{Endpoint, Listening};
+use aqueduct::protocol::time::Time;
+use aqueduct::protocol::wire::{
     self, Batch, Body, ConnectionId, Kind, Meta, Opening, Options, PacketBuilder, PacketNumber,
     Transport, Window, integrity,
 };

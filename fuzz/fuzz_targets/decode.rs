@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use aqueduct::wire::{self, AckBlock, PacketNumber, integrity};
+use aqueduct::protocol::wire::{self, AckBlock, PacketNumber, integrity};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

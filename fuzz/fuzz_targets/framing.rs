@@ -2,9 +2,9 @@
 
 #![no_main]
 
-use aqueduct::limits::TCP_PACKET_MAX;
-use aqueduct::wire::framing::{self, Deframer, FramingError, PREFIX};
-use aqueduct::wire::steering_byte;
+use aqueduct::protocol::limits::TCP_PACKET_MAX;
+use aqueduct::protocol::wire::framing::{self, Deframer, FramingError, PREFIX};
+use aqueduct::protocol::wire::steering_byte;
 
 fn decode(stream: &[u8], step: usize) -> (Vec<Vec<u8>>, Result<(), FramingError>) {
     let (mut deframer, mut packets) = (Deframer::default(), Vec::new());

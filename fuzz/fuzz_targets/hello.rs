@@ -8,13 +8,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
 use aqueduct::Config;
-use aqueduct::connection::Carrier;
-use aqueduct::drive::{Destination, Handshakes, OneSocket, Received, Room, flush};
-use aqueduct::endpoint::{Endpoint, Listening};
-use aqueduct::limits::FAST_HANDSHAKES_MAX;
+use aqueduct::protocol::connection::Carrier;
+use aqueduct::protocol::drive::{Destination, Handshakes, OneSocket, Received, Room, flush};
+use aqueduct::protocol::endpoint::{Endpoint, Listening};
+use aqueduct::protocol::limits::FAST_HANDSHAKES_MAX;
+use aqueduct::protocol::time::Time;
+use aqueduct::protocol::wire::{Batch, Meta, Transport, integrity};
 use aqueduct::secure::{PrivateKey, Security};
-use aqueduct::time::Time;
-use aqueduct::wire::{Batch, Meta, Transport, integrity};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 
 static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {

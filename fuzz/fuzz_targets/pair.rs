@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::connection::Linger;
 use aqueduct::error::ResetCode;
+use aqueduct::protocol::connection::Linger;
 use aqueduct::sim::{ConnectionKey, Fate, Io, Link, Sim};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;

@@ -3,8 +3,8 @@
 
 #![no_main]
 
+use aqueduct::protocol::wire::Offset;
 use aqueduct::sim::content;
-use aqueduct::wire::Offset;
 use aqueduct_proto::fuzzing::{Assembler, SparseDecoder, SparseRepair};
 
 /// The fuzzer's input: the start and length of a block, its cells, the packet size, the lost packets

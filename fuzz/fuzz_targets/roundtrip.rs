@@ -4,8 +4,8 @@
 
 use std::ops::RangeInclusive;
 
-use aqueduct::limits::ACK_RANGES_ENCODE_MAX;
-use aqueduct::wire::{
+use aqueduct::protocol::limits::ACK_RANGES_ENCODE_MAX;
+use aqueduct::protocol::wire::{
     self, AckFields, Body, Options, Packet, PacketBuilder, PacketNumber, PathMessage, ProbeKind,
     integrity,
 };

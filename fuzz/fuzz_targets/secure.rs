@@ -9,13 +9,13 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use aqueduct::Config;
+use aqueduct::protocol::wire::{self, Body, integrity};
 use aqueduct::secure::rustls::pki_types::PrivatePkcs8KeyDer;
 use aqueduct::secure::rustls::server::WebPkiClientVerifier;
 use aqueduct::secure::rustls::{ClientConfig, NamedGroup, RootCertStore, ServerConfig};
 use aqueduct::secure::{PrivateKey, Security, default_provider};
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Fate, Link, Sim};
-use aqueduct::wire::{self, Body, integrity};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 
 const NAME: &str = "service.test";

@@ -9,7 +9,7 @@ use std::time::Duration;
 use aqueduct::msg::{
     CALLS_MAX, Codec, Event, Ext, FRAME_BYTES_MIN, Hello, Postcard, Role, Session, Status,
 };
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 use aqueduct_rpc::internal::{EXT_BYTES_MAX, Frame, HEAD_BYTES, Kind, Parser};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;

@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use aqueduct::wire::Offset;
+use aqueduct::protocol::wire::Offset;
 use aqueduct_proto::fuzzing::Assembler;
 use aqueduct_proto::fuzzing::{SlidingDecoder, SlidingRepair};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};

@@ -66,10 +66,10 @@ struct Entry {
 /// The lease and session deadlines that a leader tracks.
 ///
 /// ```
-/// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
+/// # mod aqueduct { pub use aqueduct_proto as protocol; pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
 /// use aqueduct::kv::internal::{ExpiryId, LeaseClock};
 /// use aqueduct::kv::{Cmd, Limits, Position, Request, StateMachine};
-/// use aqueduct::time::Time;
+/// use aqueduct::protocol::time::Time;
 ///
 /// let mut state = StateMachine::new(Limits::default());
 /// let open = Request::without_session(Cmd::SessionOpen { client: 7 });

@@ -11,9 +11,9 @@ use aqueduct_proto::time::Time;
 /// drifts by at most 5%.
 ///
 /// ```
-/// # mod aqueduct { pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
+/// # mod aqueduct { pub use aqueduct_proto as protocol; pub use {aqueduct_kv as kv, aqueduct_proto::*}; }
 /// use aqueduct::kv::internal::LeaseView;
-/// use aqueduct::time::Time;
+/// use aqueduct::protocol::time::Time;
 /// use std::time::Duration;
 ///
 /// let mut view = LeaseView::new(Duration::from_secs(10), Time::from_millis(0));

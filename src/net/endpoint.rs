@@ -188,9 +188,9 @@ impl Endpoint {
     /// dropped.
     ///
     /// ```
-    /// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*}; }
+    /// # mod aqueduct { pub use aqueduct_proto as protocol; pub use {aqueduct_net::*, aqueduct_proto::*}; }
     /// use aqueduct::Endpoint;
-    /// use aqueduct::endpoint::DropReason;
+    /// use aqueduct::protocol::endpoint::DropReason;
     ///
     /// let endpoint = Endpoint::bind("127.0.0.1:0")?;
     /// for reason in DropReason::ALL {

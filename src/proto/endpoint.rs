@@ -195,11 +195,11 @@ impl Endpoint {
     /// index of its shard (see [`wire::steering_byte`]). `config` must be valid.
     ///
     /// ```
-    /// # use aqueduct_proto as aqueduct;
+    /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
     /// use std::sync::Arc;
     ///
     /// use aqueduct::config::EndpointConfig;
-    /// use aqueduct::endpoint::Endpoint;
+    /// use aqueduct::protocol::endpoint::Endpoint;
     ///
     /// let config = EndpointConfig::new().with_shards(4);
     /// let endpoints = Endpoint::several(Arc::new(config), [1; 32]);

@@ -22,8 +22,8 @@ const MILLISECOND: u64 = 1_000_000;
 /// All arithmetic saturates: an instant never wraps, and no instant lies before the origin.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::time::Time;
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::time::Time;
 /// use std::time::Duration;
 ///
 /// let start = Time::from_nanos(5);

@@ -16,8 +16,8 @@
 //! are checked later, by [`AckBlock::expand`].
 //!
 //! ```
-//! # use aqueduct_proto as aqueduct;
-//! use aqueduct::wire::{self, Body, ConnectionId, Kind, PacketBuilder, PacketNumber};
+//! # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+//! use aqueduct::protocol::wire::{self, Body, ConnectionId, Kind, PacketBuilder, PacketNumber};
 //!
 //! let mut buffer = [0; 1200];
 //! let dcid = ConnectionId::new(0x1122_3344_5566_7788);

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use aqueduct::Stream;
-use aqueduct::crypto::PeerKey;
+use aqueduct::protocol::crypto::PeerKey;
 
 /// The reset code for a client whose key is no longer allowed.
 pub const KEY_REMOVED: u16 = 259;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig};
-use aqueduct::connection::{Carrier, Connection};
-use aqueduct::drive::{Destination, OneSocket, Origin, Received, Room, flush};
-use aqueduct::endpoint::{Endpoint, Handle, Listening};
-use aqueduct::limits::SYN_BYTES;
-use aqueduct::time::Time;
-use aqueduct::wire::{
+use aqueduct::protocol::connection::{Carrier, Connection};
+use aqueduct::protocol::drive::{Destination, OneSocket, Origin, Received, Room, flush};
+use aqueduct::protocol::endpoint::{Endpoint, Handle, Listening};
+use aqueduct::protocol::limits::SYN_BYTES;
+use aqueduct::protocol::time::Time;
+use aqueduct::protocol::wire::{
     AckFields, Batch, Body, ConnectionId, Flags, Kind, Meta, Offset, Opening, Options,
     PacketBuilder, PacketNumber, Transport, Window, decode,
 };

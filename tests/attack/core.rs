@@ -4,12 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::connection::{ReadError, WriteError};
 use aqueduct::error::CloseReason;
-use aqueduct::limits::{
+use aqueduct::protocol::connection::{ReadError, WriteError};
+use aqueduct::protocol::limits::{
     DATAGRAM_BYTES_QUEUED_MAX, DATAGRAMS_QUEUED_MAX, GAPS_MAX, RST_AHEAD_MAX, UNSENT_ACKS_MAX,
 };
-use aqueduct::wire::{
+use aqueduct::protocol::wire::{
     AckFields, Body, ConnectionId, Kind, Offset, PacketBuilder, PacketNumber, Window, decode,
     integrity,
 };

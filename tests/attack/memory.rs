@@ -5,10 +5,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig};
-use aqueduct::connection::{ReadError, WriteError};
-use aqueduct::endpoint::DropReason;
 use aqueduct::error::{CloseReason, ResetCode};
-use aqueduct::wire::{AckFields, Body, ConnectionId, Offset, PacketNumber, decode};
+use aqueduct::protocol::connection::{ReadError, WriteError};
+use aqueduct::protocol::endpoint::DropReason;
+use aqueduct::protocol::wire::{AckFields, Body, ConnectionId, Offset, PacketNumber, decode};
 use aqueduct_testkit::memory::{growth_kib, resource_usage};
 use aqueduct_testkit::tier;
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use aqueduct::wire::{ConnectionId, Kind, PacketBuilder, PacketNumber};
+use aqueduct::protocol::wire::{ConnectionId, Kind, PacketBuilder, PacketNumber};
 use aqueduct::{Listener, Stream};
 use aqueduct_testkit::memory::{growth_kib, resource_usage};
 use aqueduct_testkit::random::Random;

@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::Ipv4Addr;
 use std::thread;
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::{Config, Endpoint, EndpointConfig, Stream};
 use aqueduct_testkit::{tier, wait};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};

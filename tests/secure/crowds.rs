@@ -6,7 +6,7 @@ mod scene;
 
 use std::time::Duration;
 
-use aqueduct::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKES_MAX};
+use aqueduct::protocol::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKES_MAX};
 use aqueduct::sim::{HostId, Rng, seed, seeds};
 use aqueduct_secure::rustls::NamedGroup::{X25519, secp384r1};
 use aqueduct_testkit::{cases, tier};

@@ -6,8 +6,8 @@ mod host;
 use std::net::SocketAddr;
 
 use aqueduct::Config;
+use aqueduct::protocol::time::Time;
 use aqueduct::sim::content;
-use aqueduct::time::Time;
 
 use self::host::Host;
 use crate::secure::keys::Keys;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aqueduct::Config;
-use aqueduct::connection::Carrier;
-use aqueduct::crypto::{Provider, Side};
-use aqueduct::drive::{Destination, Handshakes, OneSocket, Received, Room, flush};
-use aqueduct::endpoint::{Endpoint, Listening};
-use aqueduct::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKE_LIFE};
+use aqueduct::protocol::connection::Carrier;
+use aqueduct::protocol::crypto::{Provider, Side};
+use aqueduct::protocol::drive::{Destination, Handshakes, OneSocket, Received, Room, flush};
+use aqueduct::protocol::endpoint::{Endpoint, Listening};
+use aqueduct::protocol::limits::{FAST_HANDSHAKES_MAX, TLS_HANDSHAKE_LIFE};
+use aqueduct::protocol::time::Time;
+use aqueduct::protocol::wire::{self, Batch, Kind, Meta, Transport};
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{ConnectionKey, Fate, Link, Loss, Sim};
-use aqueduct::time::Time;
-use aqueduct::wire::{self, Batch, Kind, Meta, Transport};
 use aqueduct_secure::rustls::NamedGroup::{X25519, secp256r1, secp384r1};
 use aqueduct_secure::{Security, default_provider};
 use aqueduct_testkit::tier;
@@ -191,7 +191,7 @@ fn a_flight_from_an_earlier_cookie_epoch_is_ignored() {
         for before_change in (1..=4).map(|it| Duration::from_millis(it * 50)) {
             println!("delay {delay:?}, {before_change:?} before the key changes");
             let mut path = Path::new(1);
-            let period = aqueduct::limits::COOKIE_KEY_PERIOD;
+            let period = aqueduct::protocol::limits::COOKIE_KEY_PERIOD;
             let elapsed = (path.sim.now() - Time::ZERO).as_nanos() % period.as_nanos();
             path.sim.run_for(
                 period * 2 - Duration::from_nanos(elapsed.try_into().unwrap()) - before_change,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aqueduct::Config;
-use aqueduct::crypto::{Provider, Side};
+use aqueduct::protocol::crypto::{Provider, Side};
 use aqueduct::sim::Fate;
 use aqueduct_secure::rustls::NamedGroup::{self, X25519, secp384r1};
 use aqueduct_secure::{Security, default_provider};

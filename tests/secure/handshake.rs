@@ -2,9 +2,9 @@
 
 use aqueduct::Config;
 use aqueduct::error::{CloseReason, SecureError};
+use aqueduct::protocol::wire::{self, Body, Options, PacketBuilder, PacketNumber, integrity};
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Fate, Link, Sim, seeds};
-use aqueduct::wire::{self, Body, Options, PacketBuilder, PacketNumber, integrity};
 use aqueduct_secure::Security;
 use aqueduct_testkit::tier;
 
@@ -217,7 +217,8 @@ fn stalled_handshake_times_out_on_both_sides() {
     let key = path.start(configs, 100);
     path.sim.run_for(RTT * 2);
     assert_eq!(path.sim.endpoint_len(path.server).0, 1);
-    path.sim.run_for(aqueduct::limits::TLS_HANDSHAKE_LIFE);
+    path.sim
+        .run_for(aqueduct::protocol::limits::TLS_HANDSHAKE_LIFE);
     assert_eq!(path.sim.endpoint_len(path.server), (0, 0));
     let timed_out = CloseReason::Secure(SecureError::TimedOut);
     assert_eq!(path.sim.report(key).failure, Some(timed_out));

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use aqueduct::Config;
-use aqueduct::crypto::{Provider, Session, Side};
 use aqueduct::error::SecureError;
+use aqueduct::protocol::crypto::{Provider, Session, Side};
 use aqueduct_secure::rustls::pki_types::PrivatePkcs8KeyDer;
 use aqueduct_secure::rustls::server::WebPkiClientVerifier;
 use aqueduct_secure::rustls::{ClientConfig, NamedGroup, RootCertStore, ServerConfig};

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::Config;
+use aqueduct::protocol::wire;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Fate, Link, seed};
-use aqueduct::wire;
 
 use crate::secure::keys::Keys;
 use crate::secure::path::{LIMIT, Path};

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use aqueduct::Config;
-use aqueduct::connection::Carrier;
-use aqueduct::drive::{Buffer, Received};
-use aqueduct::endpoint::Endpoint;
 use aqueduct::error::{CloseReason, ResetCode};
+use aqueduct::protocol::connection::Carrier;
+use aqueduct::protocol::drive::{Buffer, Received};
+use aqueduct::protocol::endpoint::Endpoint;
+use aqueduct::protocol::wire::{self, ConnectionId, Kind, PacketBuilder, PacketNumber};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Fate, Link, Loss, Reorder, Rng, content, seed};
-use aqueduct::wire::{self, ConnectionId, Kind, PacketBuilder, PacketNumber};
 use aqueduct_testkit::tier;
 
 use crate::secure::keys::Keys;

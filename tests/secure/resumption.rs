@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use aqueduct::crypto::{Provider, Session, Side};
+use aqueduct::protocol::crypto::{Provider, Session, Side};
 use aqueduct_secure::rustls::crypto::ring::Ticketer;
 use aqueduct_secure::rustls::pki_types::PrivatePkcs8KeyDer;
 use aqueduct_secure::rustls::quic::{self, Space, Version};

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use aqueduct::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Bottleneck, ConnectionKey, Fate, Link, Loss, Sim, seed, seeds};
 use aqueduct_judge::Summary;

@@ -111,8 +111,8 @@ fn accept_returns_only_peers_that_completed_authentication() {
     let (mut buffer, mut origin) = ([0; 2_000], None);
     loop {
         let (len, from) = relay.recv_from(&mut buffer).unwrap();
-        let kind = aqueduct::wire::peek(&buffer[..len]).unwrap().kind;
-        if from == address && kind == aqueduct::wire::Kind::Dgram {
+        let kind = aqueduct::protocol::wire::peek(&buffer[..len]).unwrap().kind;
+        if from == address && kind == aqueduct::protocol::wire::Kind::Dgram {
             break;
         }
         let origin = *origin.get_or_insert(from);

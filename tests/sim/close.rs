@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 
 use aqueduct::config::Config;
-use aqueduct::connection::{Linger, ReadError, WriteError};
 use aqueduct::error::{CloseReason, ResetCode};
+use aqueduct::protocol::connection::{Linger, ReadError, WriteError};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Fate, Io, Link};
 
@@ -145,7 +145,7 @@ fn reordered_fin_does_not_truncate_stream() {
     pair.sim.filter(pair.client, pair.server, |passing| {
         match passing
             .packet()
-            .filter(|packet| packet.kind() == aqueduct::wire::Kind::Data)
+            .filter(|packet| packet.kind() == aqueduct::protocol::wire::Kind::Data)
         {
             Some(packet) if !packet.flags.fin => Fate::Delay(ms(passing.index * 7 % 40)),
             _ => Fate::Pass,
@@ -234,7 +234,7 @@ fn fin_is_acknowledged_despite_zero_window() {
     let state = pair.sim.info(key).expect("open").state;
     assert_eq!(
         state,
-        aqueduct::connection::TcpState::FinWait2,
+        aqueduct::protocol::connection::TcpState::FinWait2,
         "acknowledged before it was read"
     );
     pair.run_to_close(key, secs(60));

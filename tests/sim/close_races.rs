@@ -2,7 +2,7 @@
 //! may be misplaced, nothing may hang, and both ends must close.
 
 use aqueduct::config::Config;
-use aqueduct::connection::Linger;
+use aqueduct::protocol::connection::Linger;
 use aqueduct::sim::{ConnectionKey, Io, Link, Rng, Sim, seed};
 use aqueduct_testkit::tier;
 

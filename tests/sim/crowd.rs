@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::Config;
+use aqueduct::protocol::time::Time;
 use aqueduct::sim::apps::Echo;
 use aqueduct::sim::{App, Bottleneck, ConnectionKey, HostId, Io, Link, Sim};
-use aqueduct::time::Time;
 
 use crate::sim::secs;
 

@@ -5,9 +5,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use aqueduct::protocol::time::Time;
 use aqueduct::sim::apps::{Echo, Transfer};
 use aqueduct::sim::{App, Bottleneck, Io, Link, Loss, Rng, seeds};
-use aqueduct::time::Time;
 use aqueduct::{Config, Congestion, TcpMode};
 use aqueduct_testkit::tier;
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 use aqueduct::EcnState;
 use aqueduct::Info;
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
+use aqueduct::protocol::wire::{Ecn, Kind};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Bottleneck, ConnectionKey, EcnFault, Fate, Link, Loss, Reorder, seeds};
-use aqueduct::wire::{Ecn, Kind};
 
 use crate::sim::{Pair, ms, secs};
 

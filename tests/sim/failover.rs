@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use aqueduct::config::Config;
 use aqueduct::error::CloseReason;
+use aqueduct::protocol::wire::{Body, Kind, PacketBuilder, PacketNumber};
 use aqueduct::sim::apps::{Requests, Responder};
 use aqueduct::sim::{
     ConnectionKey, Fate, HostId, Io, Link, Loss, Rejecter, Rng, Sim, content, seed, seeds,
 };
-use aqueduct::wire::{Body, Kind, PacketBuilder, PacketNumber};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 

@@ -1,7 +1,7 @@
 //! The fast paths give the same datagrams and state as the general paths.
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::{Link, Loss, apps, seeds};
 
 use crate::sim::{Pair, ms, secs};

@@ -56,7 +56,7 @@ fn connection_survives_any_subset_of_early_losses() {
                 Fate::Pass
             }
         });
-        slowest = slowest.max(sim.now() - aqueduct::time::Time::ZERO);
+        slowest = slowest.max(sim.now() - aqueduct::protocol::time::Time::ZERO);
     }
     println!("4,096 drop masks, the slowest took {slowest:?}");
 }

@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
+use aqueduct::protocol::time::Time;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Bottleneck, Io, Link, Loss, seeds};
-use aqueduct::time::Time;
 
 use crate::sim::{Pair, ms, secs};
 

@@ -1,8 +1,8 @@
 //! Opening connections.
 
 use aqueduct::config::Config;
-use aqueduct::endpoint::Listening;
 use aqueduct::error::CloseReason;
+use aqueduct::protocol::endpoint::Listening;
 use aqueduct::sim::{Fate, Io, Link, Loss, Sim, apps, seeds};
 use aqueduct_testkit::tier;
 

@@ -1,8 +1,8 @@
 //! Idle connections, keep-alive, the idle timeout and the user timeout.
 
 use aqueduct::config::{Config, Keepalive};
-use aqueduct::congestion::Congestion;
 use aqueduct::error::{CloseReason, ResetCode};
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Link};
 

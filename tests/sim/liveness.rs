@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use aqueduct::config::Config;
 use aqueduct::error::CloseReason;
+use aqueduct::protocol::time::Time;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Fate, Link, seeds};
-use aqueduct::time::Time;
 
 use crate::sim::{Pair, ms, secs};
 

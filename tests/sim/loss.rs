@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
+use aqueduct::protocol::wire::{Body, Kind};
 use aqueduct::sim::{Fate, Link, Loss, apps, seeds};
-use aqueduct::wire::{Body, Kind};
 use aqueduct_testkit::cases;
 
 use crate::sim::scripts::runner;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig};
-use aqueduct::connection::{ReadError, TcpState};
 use aqueduct::error::CloseReason;
+use aqueduct::protocol::connection::{ReadError, TcpState};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{App, ConnectionKey, HostId, Io, Link, Loss, Rng, Sim};
 use aqueduct_secure::{PrivateKey, Security};

@@ -50,7 +50,7 @@ mod zero_window;
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::{App, ConnectionKey, HostId, Link, Sim, apps};
 
 /// A client and a server with one path between them.

@@ -67,8 +67,8 @@ fn one_blocked_flow_fails_over_as_fast_in_a_crowd_as_alone() {
             sim.connection(crowd.keys[0]).and_then(|it| it.peer_cid()),
         );
         sim.filter(host, crowd.server, move |it| {
-            let is_blocked =
-                it.from == port && aqueduct::wire::peek(it.bytes).is_ok_and(|it| it.dcid == cid);
+            let is_blocked = it.from == port
+                && aqueduct::protocol::wire::peek(it.bytes).is_ok_and(|it| it.dcid == cid);
             if is_blocked { Fate::Drop } else { Fate::Pass }
         });
         crowd.start(secs(1), secs(1), secs(3));
@@ -352,7 +352,7 @@ fn blocked_flows_do_not_hold_back_a_healthy_one() {
     let cid = sim.connection(keys[0]).and_then(|it| it.peer_cid());
     let heals_at = sim.now() + ms(700);
     sim.filter(hosts[0], server, move |it| {
-        let is_healthy = aqueduct::wire::peek(it.bytes).is_ok_and(|it| it.dcid == cid);
+        let is_healthy = aqueduct::protocol::wire::peek(it.bytes).is_ok_and(|it| it.dcid == cid);
         if is_healthy && it.now >= heals_at {
             Fate::Pass
         } else {

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig, Keepalive};
 use aqueduct::error::{CloseReason, ResetCode, SecureError};
+use aqueduct::protocol::time::Time;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{
     App, Bottleneck, BottleneckId, ConnectionKey, Fate, HostId, Io, Link, Loss, Sim, seeds,
 };
-use aqueduct::time::Time;
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::tier;
 

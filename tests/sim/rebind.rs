@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::config::{Config, Keepalive};
-use aqueduct::congestion::Congestion;
 use aqueduct::error::CloseReason;
+use aqueduct::protocol::congestion::Congestion;
+use aqueduct::protocol::wire::Body;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Fate, Link};
-use aqueduct::wire::Body;
 use aqueduct_testkit::tier;
 
 use crate::sim::{Pair, ms, secs};

@@ -72,7 +72,7 @@ fn transfer_survives_packets_delayed_by_one_second() {
 fn old_datagrams_do_not_reach_a_new_connection() {
     let mut pair = Pair::new(9, Link::new().delay(ms(5)));
     for (from, to) in [(pair.client, pair.server), (pair.server, pair.client)] {
-        let mut late: std::collections::VecDeque<(aqueduct::time::Time, Vec<u8>)> =
+        let mut late: std::collections::VecDeque<(aqueduct::protocol::time::Time, Vec<u8>)> =
             Default::default();
         pair.sim.filter(from, to, move |passing| {
             late.push_back((passing.now, passing.bytes.to_vec()));

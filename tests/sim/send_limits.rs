@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
-use aqueduct::connection::Info;
+use aqueduct::protocol::congestion::Congestion;
+use aqueduct::protocol::connection::Info;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Bottleneck, ConnectionKey, Link};
 

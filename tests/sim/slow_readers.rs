@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig};
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{App, ConnectionKey, HostId, Io, Link, Sim};
 use aqueduct_testkit::{cases, tier};

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
-use aqueduct::connection::Info;
+use aqueduct::protocol::congestion::Congestion;
+use aqueduct::protocol::connection::Info;
 use aqueduct::sim::{Link, Loss, apps, seeds};
 use aqueduct::trace::Traces;
 use serde_json::Value;

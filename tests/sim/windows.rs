@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig};
-use aqueduct::congestion::Congestion;
 use aqueduct::error::{CloseReason, ResetCode};
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Fate, Io, Link, Loss, Reorder, Rng, Sim, content, seeds};
 use aqueduct_testkit::tier;
@@ -328,7 +328,9 @@ fn bursts_respect_configured_segment_limit() {
 #[test]
 fn bursts_after_idle_stay_within_initial_cwnd() {
     let mut pair = Pair::new(2, Link::new().delay(ms(50)));
-    let bursts = Rc::new(RefCell::new(Vec::<(aqueduct::time::Time, usize)>::new()));
+    let bursts = Rc::new(RefCell::new(
+        Vec::<(aqueduct::protocol::time::Time, usize)>::new(),
+    ));
     let seen = Rc::clone(&bursts);
     pair.sim.filter(pair.client, pair.server, move |passing| {
         let mut bursts = seen.borrow_mut();

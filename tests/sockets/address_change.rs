@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::{Listener, Stream};
 use aqueduct_testkit::cases;
 use aqueduct_testkit::relay::{Impairments, Relay};

@@ -1,8 +1,8 @@
 //! Logs the keys of a node's clients. The library accepts their connections, so the command sees
 //! them only in the TLS handshake.
 
-use aqueduct::crypto::{KeyChange, PeerKey, Provider, Session, Side};
 use aqueduct::error::SecureError;
+use aqueduct::protocol::crypto::{KeyChange, PeerKey, Provider, Session, Side};
 use aqueduct_secure::{Security, TrustList};
 
 use super::output::Output;

@@ -120,7 +120,7 @@ fn finished_client_repeats_its_last_ack() {
             } else if since_fin.is_none() {
                 // A longer RTT gives a busy host time for the client's exit.
                 pause(Duration::from_millis(100));
-                since_fin = aqueduct::wire::decode(packet)
+                since_fin = aqueduct::protocol::wire::decode(packet)
                     .unwrap()
                     .flags
                     .fin

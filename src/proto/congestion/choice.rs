@@ -12,9 +12,9 @@ use crate::limits::BURST_SEGMENTS;
 /// The congestion control algorithm of a connection.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
 /// use aqueduct::Config;
-/// use aqueduct::congestion::Congestion;
+/// use aqueduct::protocol::congestion::Congestion;
 ///
 /// let config = Config::new().with_congestion(Congestion::NewReno);
 /// assert!(matches!(config.congestion(), Congestion::NewReno));

@@ -55,9 +55,9 @@ const ALPHA_LATER: Fraction = (1, 1);
 /// The CUBIC congestion controller. All sizes are in bytes.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::congestion::{AckSample, Cause, Congested, Controller, Cubic, Setup};
-/// use aqueduct::time::Time;
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::congestion::{AckSample, Cause, Congested, Controller, Cubic, Setup};
+/// use aqueduct::protocol::time::Time;
 ///
 /// let mut cubic = Cubic::new(Setup::new(1_200));
 /// cubic.on_ack(&AckSample { newly_acked: 12_000, growth: 12_000, ..AckSample::default() });

@@ -18,9 +18,9 @@ const AFTER_MARK: u64 = 8;
 /// The NewReno congestion controller. All sizes are in bytes.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::congestion::{AckSample, Cause, Congested, Controller, NewReno};
-/// use aqueduct::time::Time;
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::congestion::{AckSample, Cause, Congested, Controller, NewReno};
+/// use aqueduct::protocol::time::Time;
 ///
 /// let mut reno = NewReno::new(1_200);
 /// assert_eq!(reno.cwnd(), 16_000);

@@ -29,8 +29,8 @@ const DOUBLINGS_MAX: u32 = 20;
 /// timeout or any other input.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::connection::{Connection, Packed};
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::connection::{Connection, Packed};
 ///
 /// enum Slot {
 ///     Awake(Box<Connection>),

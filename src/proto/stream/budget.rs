@@ -45,8 +45,8 @@ const SHORT_HISTORY_BYTES: usize = 48 << 10;
 /// The memory budget of one endpoint: its limit, and how much its connections have reserved.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::connection::Budget;
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::connection::Budget;
 ///
 /// let budget = Budget::new(1 << 20);
 /// assert_eq!((budget.limit(), budget.held()), (1 << 20, 0));

@@ -54,10 +54,10 @@ impl About {
     /// Names sort by start time, and both ends of a connection use the same ID.
     ///
     /// ```
-    /// # use aqueduct_proto as aqueduct;
-    /// use aqueduct::time::Time;
+    /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+    /// use aqueduct::protocol::time::Time;
     /// use aqueduct::trace::{About, Role};
-    /// use aqueduct::wire::ConnectionId;
+    /// use aqueduct::protocol::wire::ConnectionId;
     /// use std::time::Duration;
     ///
     /// let about = About {

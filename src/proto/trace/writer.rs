@@ -19,10 +19,10 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// The first write error ends the trace. It is logged once as a warning and is not propagated.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::time::Time;
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::time::Time;
 /// use aqueduct::trace::{About, Event, Record, Role, Writer};
-/// use aqueduct::wire::ConnectionId;
+/// use aqueduct::protocol::wire::ConnectionId;
 ///
 /// let about = About {
 ///     role: Role::Server,

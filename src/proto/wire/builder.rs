@@ -21,8 +21,8 @@ use crate::limits::{ACK_RANGES_ENCODE_MAX, COOKIE_BYTES_MAX, SYN_BYTES};
 /// SYN, or parts in the wrong order, are bugs in the caller and panic in debug builds.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::wire::{
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::wire::{
 ///     AckFields, ConnectionId, Kind, Offset, PacketBuilder, PacketNumber, Window,
 /// };
 ///

@@ -82,8 +82,8 @@ impl PlainData {
 /// The datagrams are contiguous in memory, and each header is [`PlainData::next`] of the previous.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::wire::{ConnectionId, Kind, PacketBuilder, PacketNumber, PacketRun};
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::wire::{ConnectionId, Kind, PacketBuilder, PacketNumber, PacketRun};
 ///
 /// let mut batch = [0; 3 * 40];
 /// for (n, datagram) in (0..).zip(batch.chunks_mut(40)) {

@@ -7,8 +7,8 @@ use crate::limits::SLAB_BYTES;
 /// A buffer of [`SLAB_BYTES`] bytes for one receive call, shared by all that reference its data.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::wire::Slab;
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::wire::Slab;
 ///
 /// let mut slab = Slab::new();
 /// slab.space()[..5].copy_from_slice(b"hello");

@@ -71,8 +71,8 @@ pub struct Transmit {
 /// that sending does not allocate.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::wire::Batch;
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::wire::Batch;
 ///
 /// let mut batch = Batch::new();
 /// for len in [1200, 1200, 300] {

@@ -60,9 +60,9 @@ impl QuorumGuard {
     /// non-leader.
     ///
     /// ```
-    /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_raft as raft}; }
+    /// # mod aqueduct { pub use aqueduct_proto as protocol; pub use {aqueduct_proto::*, aqueduct_raft as raft}; }
     /// use aqueduct::raft::QuorumGuard;
-    /// use aqueduct::time::Time;
+    /// use aqueduct::protocol::time::Time;
     /// use std::time::Duration;
     ///
     /// let ms = Duration::from_millis;

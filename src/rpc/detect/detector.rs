@@ -55,9 +55,9 @@ pub trait Detector {
 /// timeout, and dead after the whole timeout.
 ///
 /// ```
-/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
+/// # mod aqueduct { pub use aqueduct_proto as protocol; pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::{Deadline, Detector, Liveness};
-/// use aqueduct::time::Time;
+/// use aqueduct::protocol::time::Time;
 /// use std::time::Duration;
 ///
 /// let mut peer = Deadline::new(Duration::from_millis(500));

@@ -10,9 +10,9 @@ use aqueduct_proto::time::Time;
 /// counted against the peers, as in Lifeguard (arXiv 1707.00788).
 ///
 /// ```
-/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
+/// # mod aqueduct { pub use aqueduct_proto as protocol; pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::PauseGuard;
-/// use aqueduct::time::Time;
+/// use aqueduct::protocol::time::Time;
 /// use std::time::Duration;
 ///
 /// let mut guard = PauseGuard::new(Duration::from_millis(100));

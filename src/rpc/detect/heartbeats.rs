@@ -79,9 +79,9 @@ pub enum PeerEvent<N> {
 /// [`Heartbeats::on_beat`] for that.
 ///
 /// ```
-/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
+/// # mod aqueduct { pub use aqueduct_proto as protocol; pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::{Heartbeats, HeartbeatsConfig, PeerEvent, Verdict};
-/// use aqueduct::time::Time;
+/// use aqueduct::protocol::time::Time;
 /// use std::time::Duration;
 ///
 /// let mut nodes = Heartbeats::new(HeartbeatsConfig::default());

@@ -77,9 +77,9 @@ impl PhiConfig {
 /// A detector whose suspicion grows with silence, and faster if past heartbeats were regular.
 ///
 /// ```
-/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
+/// # mod aqueduct { pub use aqueduct_proto as protocol; pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::{Detector, Liveness, PhiAccrual, PhiConfig};
-/// use aqueduct::time::Time;
+/// use aqueduct::protocol::time::Time;
 ///
 /// let mut peer = PhiAccrual::new(PhiConfig::default());
 /// for beat in 1..=50 {

@@ -36,9 +36,9 @@ enum Reported {
 /// Pings a peer in each interval without other traffic, and reports its status.
 ///
 /// ```
-/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
+/// # mod aqueduct { pub use aqueduct_proto as protocol; pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::detect::{Deadline, PingEvent, Pinger};
-/// use aqueduct::time::Time;
+/// use aqueduct::protocol::time::Time;
 /// use std::time::Duration;
 ///
 /// let second = Duration::from_secs(1);

@@ -92,9 +92,9 @@ enum Phase {
 /// reads only while [`Session::wants_input`] is true.
 ///
 /// ```
-/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
+/// # mod aqueduct { pub use aqueduct_proto as protocol; pub use {aqueduct_proto::*, aqueduct_rpc::*}; }
 /// use aqueduct::msg::{Ext, Event, Hello, Role, Session};
-/// use aqueduct::time::Time;
+/// use aqueduct::protocol::time::Time;
 ///
 /// let now = Time::from_millis(1);
 /// let mut client = Session::new(Role::Connector, Hello::default());

@@ -9,7 +9,7 @@ mod node;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 use aqueduct_chain::internal::{Candidate, Evidence, Inventory, Stamp, State, Step, Write};
 use aqueduct_chain::{Chain, Member, Role, StateMachine};
 use aqueduct_kv::internal::LeaseView;

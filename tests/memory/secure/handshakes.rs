@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use aqueduct::Config;
-use aqueduct::connection::{Carrier, Connection};
-use aqueduct::drive::{Destination, Handshakes, OneSocket, Received, Room, flush};
-use aqueduct::endpoint::{Endpoint, Handle, Listening};
-use aqueduct::limits::TLS_HANDSHAKES_MEMORY;
-use aqueduct::time::Time;
-use aqueduct::wire::{Batch, Meta, Transport};
+use aqueduct::protocol::connection::{Carrier, Connection};
+use aqueduct::protocol::drive::{Destination, Handshakes, OneSocket, Received, Room, flush};
+use aqueduct::protocol::endpoint::{Endpoint, Handle, Listening};
+use aqueduct::protocol::limits::TLS_HANDSHAKES_MEMORY;
+use aqueduct::protocol::time::Time;
+use aqueduct::protocol::wire::{Batch, Meta, Transport};
 use stats_alloc::Region;
 
 use crate::identities::Identities;
@@ -132,7 +132,7 @@ fn measure([client, server]: [&Config; 2], gap: Gap, count: u16) -> (usize, usiz
         client.connections.insert(handle, connection.into());
         let mut flight = client.flush(handle, batch);
         for number in 0..3 {
-            flight.retain(|it| !aqueduct::wire::is_sealed(it));
+            flight.retain(|it| !aqueduct::protocol::wire::is_sealed(it));
             gap.apply(number, &mut flight);
             let response = server.respond(meta, flight, batch);
             flight = client.respond(meta, response, batch);

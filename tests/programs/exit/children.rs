@@ -7,7 +7,7 @@ use std::process::exit;
 use std::thread;
 use std::time::Duration;
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::{CloseReason, Config, Endpoint, ExitGuard, Listener, Stream, StreamError};
 use aqueduct::{drain, set_exit_drain};
 use aqueduct_testkit::wait::bytes;

@@ -14,7 +14,7 @@ use aqueduct::msg::{
     Postcard, Reply, Role, RpcClient, RpcError, RpcServer, ServerConfig, Service, Session, Status,
     code,
 };
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 use aqueduct::{Endpoint, Listener, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use bytes::Bytes;

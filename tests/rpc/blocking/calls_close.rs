@@ -9,7 +9,7 @@ use aqueduct::msg::{
     BodyReader, CallCx, CallOptions, Class, ClientConfig, Ext, Hello, Pool, PoolConfig, Reply,
     Role, RpcClient, RpcError, RpcServer, ServerConfig, Service, Session, Status, code,
 };
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 use aqueduct::{Listener, Stream};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually};
 use bytes::Bytes;

@@ -7,10 +7,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::connection::ReadError;
 use aqueduct::msg::{Event, Ext, Hello, Role, Session};
+use aqueduct::protocol::connection::ReadError;
+use aqueduct::protocol::time::Time;
 use aqueduct::sim::{App, Io, Link, Sim, seeds};
-use aqueduct::time::Time;
 use aqueduct_testkit::statistics::percentile;
 use aqueduct_testkit::tier;
 use bytes::Bytes;

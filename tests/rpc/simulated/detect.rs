@@ -8,8 +8,8 @@ use std::time::Duration;
 use aqueduct::config::Config;
 use aqueduct::detect::{Beat, Evidence, Heartbeats, HeartbeatsConfig, PeerEvent, Verdict};
 use aqueduct::error::CloseReason;
+use aqueduct::protocol::time::Time;
 use aqueduct::sim::{App, HostId, Io, Link, Loss, Sim, seeds};
-use aqueduct::time::Time;
 use aqueduct_testkit::tier;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);

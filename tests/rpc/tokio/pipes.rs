@@ -10,7 +10,7 @@ use aqueduct::msg::{
     CALLS_MAX, CallOptions, ClientConfig, Hello, Json, Mismatch, NAME_BYTES_MAX, Postcard, Role,
     RpcError, ServerConfig, Session, code,
 };
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::{assert_bytes, bytes};

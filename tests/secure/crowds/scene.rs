@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::Config;
-use aqueduct::connection::ReadError;
+use aqueduct::protocol::connection::ReadError;
+use aqueduct::protocol::wire::{self, Kind};
 use aqueduct::sim::apps::Echo;
 use aqueduct::sim::{Bottleneck, ConnectionKey, Fate, HostId, Io, Link, Loss, Sim};
-use aqueduct::wire::{self, Kind};
 
 use crate::secure::identities::Identities;
 use crate::secure::path::LIMIT;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use aqueduct::Config;
 use aqueduct::error::ResetCode;
+use aqueduct::protocol::wire::{self, Kind};
 use aqueduct::sim::{ConnectionKey, Fate, Passing, Sim, seed, seeds};
-use aqueduct::wire::{self, Kind};
 use aqueduct_testkit::tier;
 
 use super::{Event, Pool, modes};
@@ -213,7 +213,7 @@ fn probes_of_searches_leave_the_flight() {
             flight < 2_048 + 128 && pool.ports(&[key]) < limit,
             "{flight}"
         );
-        assert!(!pool.sim.is_closed(key) && now < aqueduct::time::Time::ZERO + secs(120));
+        assert!(!pool.sim.is_closed(key) && now < aqueduct::protocol::time::Time::ZERO + secs(120));
     }
 }
 

@@ -2,8 +2,8 @@
 
 use aqueduct::Config;
 use aqueduct::error::{CloseReason, ResetCode};
+use aqueduct::protocol::wire;
 use aqueduct::sim::{Fate, Link, Sim, seed, seeds};
-use aqueduct::wire;
 use aqueduct_testkit::{expect_speed, tier};
 
 use super::{Event, Pool, RTT, modes};

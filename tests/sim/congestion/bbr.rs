@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss};
 use aqueduct_testkit::statistics::jain;
 use aqueduct_testkit::{cases, tier};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aqueduct::congestion::{Bbr, Congestion};
+use aqueduct::protocol::congestion::{Bbr, Congestion};
 use aqueduct::sim::seeds;
 use aqueduct_testkit::{cases, tier};
 

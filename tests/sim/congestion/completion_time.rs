@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Link, Loss, Sim, seeds};
 use aqueduct_testkit::statistics::percentile;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
+use aqueduct::protocol::wire::Kind;
 use aqueduct::sim::{Bottleneck, Fate, Loss};
-use aqueduct::wire::Kind;
 use aqueduct_testkit::cases;
 use aqueduct_testkit::tier;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::{Bottleneck, Loss, seeds};
 use aqueduct_testkit::{cases, expect_speed, tier};
 

@@ -1,6 +1,6 @@
 //! Equal flows get equal shares of a bottleneck.
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct_testkit::statistics::jain;
 use aqueduct_testkit::{cases, tier};
 

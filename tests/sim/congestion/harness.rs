@@ -10,12 +10,12 @@
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
-use aqueduct::connection::{Info, ReadError, WriteError};
+use aqueduct::protocol::congestion::Congestion;
+use aqueduct::protocol::connection::{Info, ReadError, WriteError};
+use aqueduct::protocol::time::Time;
 use aqueduct::sim::{
     App, Bottleneck, BottleneckId, ConnectionKey, HostId, Io, Link, Loss, QueueMeter, Sim,
 };
-use aqueduct::time::Time;
 
 /// A buffer and window size large enough not to limit any flow.
 const BUFFER: u32 = 256 << 20;

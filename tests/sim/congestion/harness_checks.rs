@@ -1,6 +1,6 @@
 //! Checks that the test harness in `harness` produces and measures the configured rates and delays.
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct_testkit::statistics::jain;
 
 use crate::sim::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig};
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{
     App, Bottleneck, ConnectionKey, Fate, HostId, Io, Link, Loss, Sim, seed, seeds,

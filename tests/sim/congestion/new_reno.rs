@@ -1,6 +1,6 @@
 //! NewReno's response function: W = sqrt(3 / 2p) packets (Mathis et al., 1997).
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::Loss;
 use aqueduct_testkit::cases;
 use aqueduct_testkit::tier;

@@ -2,7 +2,7 @@
 //! model of Linux's BBR has no such bound, so it is the control.
 
 use aqueduct::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Bottleneck, Link, Sim, seeds};
 use aqueduct_judge::{Capacity, Flow, Kind, Load, Scenario, Score, Summary, linux_bbr};

@@ -1,7 +1,7 @@
 //! The default controller distinguishes random loss from congestion.
 
 use aqueduct::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::apps::Responder;
 use aqueduct::sim::{Bottleneck, Io, Link, Loss, seeds};
 use aqueduct_testkit::{cases, expect_speed, tier};

@@ -9,10 +9,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aqueduct::congestion::{
+use aqueduct::protocol::congestion::{
     AckSample, Algorithm, Cause, Congested, Congestion, Controller, LostPacket, Sent, Setup,
 };
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 
 /// The state that NewReno and CUBIC have in common. Windows are in segments.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,7 @@
 //! Feeds a controller and its reference model the same events from a simulated connection, and
 //! compares their windows once per RTT.
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::Loss;
 use aqueduct_testkit::{cases, tier};
 

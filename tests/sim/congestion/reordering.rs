@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct_testkit::cases;
 
 use crate::sim::congestion::harness::{FlowPlan, Testbed, drop_tail, mbit, ms, secs};

@@ -4,8 +4,8 @@ use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use aqueduct::protocol::time::Time;
 use aqueduct::sim::{App, Bottleneck, Io, Link, Loss, Sim, apps::Echo, content, seed, seeds};
-use aqueduct::time::Time;
 use aqueduct::{Config, Info};
 use aqueduct_secure::{PrivateKey, Security};
 use aqueduct_testkit::{cases, tier};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
+use aqueduct::protocol::wire::Kind;
 use aqueduct::sim::{Bottleneck, Fate, Loss};
-use aqueduct::wire::Kind;
 
 use crate::sim::congestion::harness::{BulkSender, FlowPlan, Testbed, config};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{BottleneckId, ConnectionKey, Io, Link, Loss, Sim, seed, seeds};
 use aqueduct_testkit::{cases, tier};

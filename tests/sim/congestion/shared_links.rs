@@ -1,7 +1,7 @@
 //! The default controller on links with a narrow uplink, traffic in both directions, or neighbors.
 
 use aqueduct::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
 use aqueduct::sim::{Bottleneck, Link, Loss, Sim, seed, seeds};
 use aqueduct_judge::{Baseline, Capacity, Flow, Load, Scenario, Score, Summary, Uplink, linux_bbr};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::{Link, Sim};
 use aqueduct_testkit::cases;
 

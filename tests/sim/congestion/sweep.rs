@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::{Loss, Rng, seed};
 use aqueduct_testkit::{cases, tier};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
+use aqueduct::protocol::wire::{self, Kind, integrity};
 use aqueduct::sim::{Bottleneck, Fate, seeds};
-use aqueduct::wire::{self, Kind, integrity};
 use aqueduct_testkit::{cases, tier};
 
 use crate::sim::congestion::harness::{FlowPlan, Testbed, mbit, ms, secs};

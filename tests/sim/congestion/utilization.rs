@@ -2,7 +2,7 @@
 //! least one bandwidth-delay product.
 
 use aqueduct::Config;
-use aqueduct::congestion::Congestion;
+use aqueduct::protocol::congestion::Congestion;
 use aqueduct::sim::apps::Transfer;
 use aqueduct_testkit::cases;
 

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aqueduct::congestion::{
+use aqueduct::protocol::congestion::{
     AckSample, Algorithm, Congested, Congestion, Controller, LostPacket, Sent,
 };
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 
 /// An event, and the congestion window in bytes after it.
 #[derive(Clone, Copy, Debug)]

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use aqueduct::congestion::{AckSample, Congested, Congestion, Controller};
 use aqueduct::error::ResetCode;
+use aqueduct::protocol::congestion::{AckSample, Congested, Congestion, Controller};
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{Bottleneck, EcnFault, Link, Loss, Rejecter, Reorder, Rng};
 use aqueduct_secure::Security;

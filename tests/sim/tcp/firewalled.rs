@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use aqueduct::connection::Connection;
+use aqueduct::protocol::connection::Connection;
+use aqueduct::protocol::wire::{self, Kind};
 use aqueduct::sim::{
     ConnectionKey, Fate, HostId, Io, Link, Rejecter, Sim, TcpFault, content, seed,
 };
-use aqueduct::wire::{self, Kind};
 use aqueduct::{CloseReason, Config, Info, Transport};
 
 pub(super) const CLIENT: usize = 0;

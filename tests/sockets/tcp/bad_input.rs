@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use aqueduct::limits::TCP_PENDING_LIFE;
-use aqueduct::wire::framing::PREFIX;
+use aqueduct::protocol::limits::TCP_PENDING_LIFE;
+use aqueduct::protocol::wire::framing::PREFIX;
 use aqueduct::{Config, Listener, Stream, TcpMode};
 use aqueduct_testkit::tier;
 use aqueduct_testkit::wait::eventually;

@@ -26,13 +26,13 @@ impl Connection {
     /// Starts recording trace events.
     ///
     /// ```
-    /// # use aqueduct_proto as aqueduct;
+    /// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
     /// use aqueduct::config::Config;
-    /// use aqueduct::connection::{ActiveOpen, Connection};
-    /// use aqueduct::drive::{OneSocket, Room, flush};
-    /// use aqueduct::time::Time;
+    /// use aqueduct::protocol::connection::{ActiveOpen, Connection};
+    /// use aqueduct::protocol::drive::{OneSocket, Room, flush};
+    /// use aqueduct::protocol::time::Time;
     /// use aqueduct::trace::{Event, Stage};
-    /// use aqueduct::wire::{Batch, ConnectionId, Kind, PacketNumber};
+    /// use aqueduct::protocol::wire::{Batch, ConnectionId, Kind, PacketNumber};
     ///
     /// let open = ActiveOpen {
     ///     remote: "192.0.2.1:4000".parse().expect("an address"),

@@ -10,8 +10,8 @@ use std::thread;
 use std::time::Duration;
 
 use aqueduct::config::{Config, ConfigError, EndpointConfig, Keepalive};
-use aqueduct::connection::TcpState;
-use aqueduct::endpoint::DropReason;
+use aqueduct::protocol::connection::TcpState;
+use aqueduct::protocol::endpoint::DropReason;
 use aqueduct::{CloseError, Delivered, Endpoint, Listener, Stream, StreamError, drain};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, with_watchdog};

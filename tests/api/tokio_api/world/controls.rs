@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use aqueduct::endpoint::Listening;
+use aqueduct::protocol::endpoint::Listening;
 use aqueduct::sim::tokio::{Stream, with_sim};
 use aqueduct::sim::{Fate, HostId, Link, Rejecter, Sim, TcpFault, seed};
 use aqueduct::{Config, TcpMode};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 use aqueduct_chain::Conflict;
 use aqueduct_chain::internal::{Ack, Append, Offer, Plan, Stamp, State};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 use aqueduct_chain::internal::{
     Mark, Offer, Overlap, Plan, Replica, Stamp, State, Watchdog, Write,
 };

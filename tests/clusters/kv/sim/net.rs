@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 use aqueduct_raft::internal::since_quorum;
 use aqueduct_raft::{PreVoteTransport, QuorumGuard, handle_vote, would_vote};
 use aqueduct_testkit::random::Random;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use aqueduct::wire::{
+use aqueduct::protocol::wire::{
     AckFields, ConnectionId, Flags, Kind, Offset, Opening, Options, PacketBuilder, PacketNumber,
     Window, integrity,
 };
@@ -351,7 +351,7 @@ fn parse_ranges(list: &str) -> Result<Vec<(i64, i64)>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aqueduct::wire::{self, Body};
+    use aqueduct::protocol::wire::{self, Body};
 
     #[test]
     fn ack_ranges_are_parsed_lowest_first() {

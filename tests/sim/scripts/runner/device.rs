@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aqueduct::config::{Config, EndpointConfig};
-use aqueduct::connection::{Carrier, Connection, IcmpError};
-use aqueduct::drive::{Destination, OneSocket, Origin, Received, Room, flush};
-use aqueduct::endpoint::{Endpoint, Handle, Listening};
-use aqueduct::time::Time;
-use aqueduct::wire::{Batch, Meta, Transport};
+use aqueduct::protocol::connection::{Carrier, Connection, IcmpError};
+use aqueduct::protocol::drive::{Destination, OneSocket, Origin, Received, Room, flush};
+use aqueduct::protocol::endpoint::{Endpoint, Handle, Listening};
+use aqueduct::protocol::time::Time;
+use aqueduct::protocol::wire::{Batch, Meta, Transport};
 
 /// The start time of a script. It is not zero, so that times before the start can be represented.
 const START: Time = Time::from_millis(1_000);

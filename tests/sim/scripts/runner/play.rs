@@ -1,6 +1,6 @@
 //! Executes the lines of a script against the endpoint under test.
 
-use aqueduct::time::Time;
+use aqueduct::protocol::time::Time;
 
 use super::Report;
 use super::build::{Peer, address};
@@ -154,7 +154,7 @@ impl Player {
 
     /// Returns the index of the peer that a packet is addressed to, or 0 for an unknown ID.
     fn receiver(&self, sent: &Sent) -> usize {
-        let dcid = aqueduct::wire::peek(&sent.bytes)
+        let dcid = aqueduct::protocol::wire::peek(&sent.bytes)
             .ok()
             .and_then(|header| header.dcid);
         self.peers

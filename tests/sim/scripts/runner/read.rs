@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use aqueduct::error::ResetCode;
-use aqueduct::wire::{self, Body, Flags, Packet, PacketNumber, PathMessage, ProbeKind, integrity};
+use aqueduct::protocol::wire::{
+    self, Body, Flags, Packet, PacketNumber, PathMessage, ProbeKind, integrity,
+};
 
 use aqueduct::sim::content;
 

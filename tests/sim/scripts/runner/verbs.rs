@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use aqueduct::config::{Config, EndpointConfig, Keepalive};
-use aqueduct::congestion::Congestion;
-use aqueduct::connection::{Info, Linger, ReadError, WriteError};
-use aqueduct::endpoint::Listening;
 use aqueduct::error::ResetCode;
+use aqueduct::protocol::congestion::Congestion;
+use aqueduct::protocol::connection::{Info, Linger, ReadError, WriteError};
+use aqueduct::protocol::endpoint::Listening;
 
 use aqueduct::sim::content;
 
@@ -238,7 +238,7 @@ fn read_once(connection: &mut TestConnection) -> Result<String, String> {
 
 /// Returns the RFC 9293 name of the connection's state.
 fn state_name(info: &Info) -> String {
-    use aqueduct::connection::TcpState::*;
+    use aqueduct::protocol::connection::TcpState::*;
     let name = match info.state {
         SynSent => "SYN_SENT",
         SynReceived => "SYN_RCVD",
