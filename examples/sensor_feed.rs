@@ -1,5 +1,5 @@
 //! Sends ten readings per second. It skips those that a slow link would deliver late, and connects
-//! again after a failure.
+//! again after a failure. If every reading must arrive, see `reconnect` instead.
 //!
 //! Run these in two terminals. Then stop the collector, and start it again.
 //!
@@ -15,7 +15,7 @@ use std::error::Error;
 use std::time::Duration;
 use std::{env, io, thread};
 
-use aqueduct::{Listener, Stream};
+use aqueduct::{Config, Listener, Stream};
 
 const PERIOD: Duration = Duration::from_millis(100);
 
@@ -38,11 +38,11 @@ fn send(address: &str) -> ! {
 }
 
 fn feed(address: &str, readings: impl Iterator<Item = String>) -> io::Result<()> {
-    let stream = Stream::connect(address)?;
+    // The connection outlasts a shorter outage by itself.
+    let config = Config::new().with_peer_timeout(Some(Duration::from_secs(60)));
+    let stream = Stream::connect_with(address, &config)?;
     // A reading that has waited this long is dropped, so that newer ones get the link.
     stream.set_datagram_max_age(Some(2 * PERIOD))?;
-    // The connection outlasts a shorter outage by itself.
-    stream.set_user_timeout(Some(Duration::from_secs(60)))?;
     for reading in readings {
         stream.send_datagram(reading.as_bytes())?;
         thread::sleep(PERIOD);
