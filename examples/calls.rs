@@ -107,10 +107,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let balance: u64 = Json.decode(&balance)?;
     println!("deposit of 100: the balance is {balance}");
 
-    let options = CallOptions {
-        timeout: Some(Duration::from_millis(50)),
-        ..CallOptions::default()
-    };
+    let options = CallOptions::default().with_timeout(Duration::from_millis(50));
     match client.call_with(DREAM, bytes::Bytes::new(), &options) {
         Err(error) => println!(
             "a call that misses its deadline: {error} (maybe executed: {})",

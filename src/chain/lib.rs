@@ -7,7 +7,7 @@
 //!
 //! Run a [`ChainNode`] on each server and connect with a [`ChainClient`]. Both are generic over a
 //! [`StateMachine`]; [`Store`] is a key-value map. The membership and the replicas' leases are kept
-//! in an [`aqueduct_kv`] cluster. `docs/CHAIN.md` has a quick start and the guarantees.
+//! in an [`aqueduct_kv`] cluster. `docs/cluster/CHAIN.md` has a quick start and the guarantees.
 
 mod client;
 mod control;

@@ -124,11 +124,9 @@ impl Peers {
             ..self.name.hello()
         };
         hello.service = self.chain().map_or(hello.service, service_of);
-        let client = ClientConfig {
-            call_timeout: None,
-            answer_max: BODY_BYTES_MAX,
-            ..ClientConfig::default()
-        };
+        let client = ClientConfig::default()
+            .with_call_timeout(None)
+            .with_response_max(BODY_BYTES_MAX);
         let stream = self.transport.clone().with_connect_timeout(CONNECT_TIMEOUT);
         let config = PoolConfig::fail_fast(client, 1);
         Pool::to(member.address.clone(), stream, hello, config)
@@ -142,10 +140,8 @@ pub(crate) async fn call_until_stalled<A: DeserializeOwned>(
     body: Bytes,
     stall: Option<Duration>,
 ) -> Result<Result<A, Rejection>, RpcError> {
-    let options = CallOptions {
-        timeout: stall,
-        ..CallOptions::default()
-    };
+    let mut options = CallOptions::default();
+    options.timeout = stall;
     let response = Postcard.decode(&replica.call_extended(method, body, &options, stall).await?);
     response.map_err(|error| RpcError::Protocol(error.to_string()))
 }

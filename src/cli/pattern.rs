@@ -52,33 +52,39 @@ impl Glob {
         })
     }
 
-    /// Returns what follows the path of `source` in the pattern, if that spells it out.
+    /// If the pattern begins with the path of `source`, returns the rest of the pattern. If it matches
+    /// `source` itself, returns an empty pattern.
     fn below(&self, source: &Path) -> Option<Pattern> {
-        let (typed, source) = (
-            path::absolute(&self.typed).ok()?,
-            path::absolute(source).ok()?,
-        );
-        // A shell's `$PWD` keeps symbolic links, which the process's working directory does not.
-        let real = |it: &Path| self.typed.is_absolute().then(|| it.canonicalize().ok())?;
-        let is_same = |a: &Path, b: &Path| a == b || real(a).is_some_and(|a| Some(a) == real(b));
-        let tops = typed.ancestors().skip(1).filter(|it| is_same(it, &source));
-        if let Some(top) = tops.last() {
+        let typed = path::absolute(&self.typed).ok()?;
+        let source = path::absolute(source).ok()?;
+        let parents = typed.ancestors().skip(1);
+        if let Some(top) = parents.filter(|it| self.is_same(it, &source)).last() {
             return compile(typed.strip_prefix(top).ok()?.to_str()?).ok();
         }
         let (wanted, name) = (typed.iter().next_back()?, source.iter().next_back()?);
         let is_match = match source.is_dir() {
-            // A wildcard never empties a directory that the user named. For the source `/app/app`,
-            // the same text names its child at the receiver.
-            true => {
-                let mut names = self.typed.iter();
-                wanted == name && names.find(|it| Path::new(it).file_name().is_some()) != Some(name)
-            }
+            // A wildcard never excludes a directory that the user named as a source. And for the
+            // source `/app/app`, the pattern `/app/app` names its child at the receiver.
+            true => wanted == name && self.first_name() != Some(name),
             false => {
                 let pattern = wanted.to_str().and_then(|it| compile(it).ok());
                 wanted == name || pattern.is_some_and(|it| it.matches(&name.to_string_lossy()))
             }
         };
-        (is_match && is_same(typed.parent()?, source.parent()?)).then(Pattern::default)
+        (is_match && self.is_same(typed.parent()?, source.parent()?)).then(Pattern::default)
+    }
+
+    /// Returns the pattern's first component other than `/`, `.` and `..`.
+    fn first_name(&self) -> Option<&std::ffi::OsStr> {
+        let mut names = self.typed.iter();
+        names.find(|it| Path::new(it).file_name().is_some())
+    }
+
+    /// Compares two directories. An absolute pattern may come from a shell's `$PWD`, which keeps
+    /// symbolic links that the process's working directory does not, so those are resolved.
+    fn is_same(&self, a: &Path, b: &Path) -> bool {
+        let resolved = || Some(a.canonicalize().ok()? == b.canonicalize().ok()?);
+        a == b || (self.typed.is_absolute() && resolved() == Some(true))
     }
 
     fn matches(&self, destination: &str, is_source_named: bool) -> bool {

@@ -4,12 +4,12 @@ mod addresses;
 mod backup;
 mod connections;
 mod founding;
+mod leader_lookup;
 mod lease;
 mod list;
 mod members;
 mod probe;
 mod router;
-mod search;
 mod sequence;
 
 use std::sync::atomic::Ordering;

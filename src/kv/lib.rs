@@ -1,6 +1,6 @@
 //! A replicated key-value store on Raft.
 //!
-//! Run a [`KvNode`] on each server and connect with a [`KvClient`]. `docs/KV.md` has a quick start
+//! Run a [`KvNode`] on each server and connect with a [`KvClient`]. `docs/cluster/KV.md` has a quick start
 //! and the guarantees.
 //!
 //! ```text

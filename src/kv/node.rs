@@ -298,12 +298,10 @@ async fn start(endpoint: Endpoint, config: NodeConfig) -> Result<KvNode, NodeErr
         local,
     });
     tasks.spawn(address_change.run(Arc::clone(&shared)));
-    let limits = ServerConfig {
-        threads: HANDLERS_MAX,
-        connections: config.connections,
-        request_max: REQUEST_BYTES_MAX,
-        ..ServerConfig::default()
-    };
+    let limits = ServerConfig::default()
+        .with_threads(HANDLERS_MAX)
+        .with_connections(config.connections)
+        .with_request_max(REQUEST_BYTES_MAX);
     let service = KvService::new(Arc::clone(&shared), service);
     let server = shared.local.serve(listener, limits, service);
     tasks.spawn(stop_on_store_failure(Arc::clone(&shared)));

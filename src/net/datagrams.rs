@@ -110,7 +110,7 @@ impl Stream {
 
     /// Returns the size of the largest datagram that can be sent now.
     ///
-    /// It follows the path MTU, and is at least 1,168 bytes unless the peer or the path accepts
+    /// It follows the path MTU, and is at least 1,152 bytes unless the peer or the path accepts
     /// less. Trying to send a larger one starts MTU discovery, so a retry may succeed a few RTTs
     /// later. Returns `None` if the peer accepts no datagrams or the connection is closed.
     pub fn datagram_len_max(&self) -> Option<usize> {

@@ -13,15 +13,12 @@ use aqueduct_proto::time::Time;
 
 use super::binding::{Binding, BoundShard, Start};
 use super::connect::{connect_first, no_address};
-use super::stream::{connect_error, loopback_if_unspecified, normalize_addr};
+use super::stream::{application_code, connect_error, loopback_if_unspecified, normalize_addr};
 use super::{Listener, Stream};
 use crate::monitor::{Direction, Monitor};
 use crate::runtime::{self, ConnectionRef, OwnedConnection};
 
 /// A UDP socket that carries any number of incoming and outgoing connections.
-///
-/// Clones refer to the same endpoint. Its streams outlive it, and the socket closes after the last
-/// stream. [`EndpointBuilder::shards`] spreads the work over several threads.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -39,6 +36,15 @@ use crate::runtime::{self, ConnectionRef, OwnedConnection};
 /// stream.read_exact(&mut [0])?;
 /// # Ok::<(), std::io::Error>(())
 /// ```
+///
+/// Use an endpoint for a server that needs the settings of [`Endpoint::builder`], for a peer that listens
+/// and connects on one port, or for a client with more connections than the host has ports.
+///
+/// Other clients should use [`Stream::connect`]. The streams of an endpoint cannot move to another socket,
+/// so they stall while a middlebox drops their flow, and a balancer sends them all to one server.
+///
+/// Clones refer to the same endpoint. Its connections share one memory budget and outlive it, and the
+/// socket closes after the last of them.
 #[derive(Clone)]
 pub struct Endpoint {
     binding: Arc<Binding>,
@@ -240,7 +246,7 @@ impl Endpoint {
         code: u16,
         mut is_revoked: impl FnMut(&aqueduct_proto::crypto::PeerKey) -> bool,
     ) -> usize {
-        let code = ResetCode::from_application(code);
+        let code = application_code(code);
         let mut revoked = self.connections();
         revoked.retain(|conn| {
             let key = conn.inspect(|state| state.connection().peer_key().cloned());
@@ -292,6 +298,7 @@ impl fmt::Debug for Endpoint {
 pub struct EndpointBuilder {
     endpoint: EndpointConfig,
     config: Config,
+    shards: Option<usize>,
 }
 
 impl EndpointBuilder {
@@ -312,7 +319,8 @@ impl EndpointBuilder {
         self
     }
 
-    /// Sets the number of event loops. See [`EndpointConfig::with_shards`].
+    /// Sets the number of event loops, in place of that of the [`EndpointConfig`]. See
+    /// [`EndpointConfig::with_shards`].
     ///
     /// ```
     /// # use aqueduct_net as aqueduct;
@@ -331,7 +339,7 @@ impl EndpointBuilder {
     /// # Ok::<(), std::io::Error>(())
     /// ```
     pub fn shards(mut self, count: usize) -> Self {
-        self.endpoint = self.endpoint.with_shards(count);
+        self.shards = Some(count);
         self
     }
 
@@ -353,9 +361,14 @@ impl EndpointBuilder {
         self.build_with_driver(socket, runtime::start)
     }
 
+    fn endpoint(&self) -> EndpointConfig {
+        let shards = self.shards.unwrap_or(self.endpoint.shards());
+        self.endpoint.clone().with_shards(shards)
+    }
+
     pub(super) fn build_with_driver(self, socket: UdpSocket, start: Start) -> io::Result<Endpoint> {
         Ok(Endpoint {
-            binding: Binding::from_foreign_socket(socket, self.endpoint, &self.config, start)?,
+            binding: Binding::from_foreign_socket(socket, self.endpoint(), &self.config, start)?,
             config: Arc::new(self.config),
         })
     }
@@ -367,7 +380,7 @@ impl EndpointBuilder {
         start: Start,
     ) -> io::Result<Endpoint> {
         Ok(Endpoint {
-            binding: Binding::bind(addr, self.endpoint, &self.config, start)?,
+            binding: Binding::bind(addr, self.endpoint(), &self.config, start)?,
             config: Arc::new(self.config),
         })
     }

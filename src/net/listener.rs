@@ -22,10 +22,6 @@ use crate::runtime::{self, Backlog, Limit, OwnedConnection, Shard};
 
 /// A server socket, like `std::net::TcpListener`. All its streams share one UDP socket.
 ///
-/// Dropping the last handle resets pending connections. Accepted streams continue, and the
-/// process can bind the address again at once. On Linux, so can another process of the same user,
-/// which lets a server restart without losing a connection.
-///
 /// ```
 /// # use aqueduct_net as aqueduct;
 /// use aqueduct::{Listener, Stream};
@@ -38,45 +34,23 @@ use crate::runtime::{self, Backlog, Limit, OwnedConnection, Shard};
 /// # Ok::<(), std::io::Error>(())
 /// ```
 ///
-/// # Further sockets
+/// # Accepting
 ///
-/// Linux's traditional receive buffer of 212,992 bytes holds a few hundred small requests. A
-/// running server drains it into its own memory, but one that waits for its CPU quota cannot. So on
-/// Linux, a listener opens further sockets on its port once it has more connections than its buffer
-/// holds datagrams: over 184 with that buffer. It opens as many as add up to 4 MiB, but at most 16
-/// for the address, and fewer if those of a shard would exceed an eighth of `net.ipv4.udp_mem`.
-/// They stay open, and pass to the next process in a restart.
-///
-/// Packets that wait for a slow interface or an absent neighbor can fill the send buffer. A listener
-/// or an endpoint then opens further sockets too, whose send buffers add up to about 8 MiB. They
-/// carry handshake replies, and the connections that have under 32 KiB waiting in queues and whose
-/// peer has not been silent for 2 s. A bulk transfer beside the stalled ones may thus be slower than
-/// usual. From several hundred stalled connections on, these buffers can fill as well. A socket from
-/// `from_socket` has no further sockets, and nor have more than eight shards.
-///
-/// * The source address and port select the socket. The streams of one client `Endpoint` therefore
-///   still share one buffer.
-/// * The sockets share the port through `SO_REUSEPORT`, as those of several shards do. A process of
-///   the same user that sets this option can bind exactly the same address, but receives nothing.
-/// * A listener keeps one socket if its buffer exceeds 2 MiB, or if the socket came from
-///   [`Listener::from_socket`] or from a `Socket` with `set_reuseport` or a device.
-/// * It also keeps one, and logs a warning, if fewer than 32 descriptors would stay free, or if it
-///   lacks the privilege to bind its port again.
-///
-/// A stream on which a thread blocks often gets a connected socket on the port as well, from which that
-/// thread receives. While it is being bound, the port has `SO_REUSEPORT` for a few microseconds.
+/// Handshakes complete in the background, and up to 1,024 connections wait for `accept`. Further clients
+/// keep trying until their connect timeout. No peer can make `accept` fail, and in secure mode it returns
+/// only clients with a trusted key. For another backlog or memory budget, or to use several cores, call
+/// [`Endpoint::listen`](crate::Endpoint::listen) on an endpoint with those settings.
 ///
 /// # After a drop
 ///
-/// `docs/DEPLOYING.md` has the conditions for a restart. It also works while the old process keeps
-/// its `Endpoint`, which can still connect, and while it waits to exit. The old process needs two
-/// threads and three descriptors for it, however many streams it has. Those streams still follow a
-/// peer's address change, and the socket keeps its TTL and DSCP. At most 32 dropped listeners can
-/// share one address, and the next keeps the port until its streams end.
+/// Dropping the last handle resets the connections that were not accepted. Accepted streams continue, and
+/// the process can bind the address again at once. On Linux, so can another process of the same user,
+/// which lets a server restart without losing a connection. `docs/DEPLOYING.md` has the conditions.
 ///
-/// The sockets of dropped listeners and streams take at most 1/32 of the descriptor limit per
-/// shard, or 256. Beyond that, a listener's socket is closed once its streams are dropped and their
-/// data is acknowledged. Peers that have not closed yet can then read, but no longer write.
+/// # File descriptors
+///
+/// A client needs no descriptor at the server. On Linux, a busy listener opens a bounded number of further
+/// sockets on its port, which `docs/reference/EMBEDDING.md` lists.
 pub struct Listener {
     pub(super) listening: Arc<Listening>,
     unbind_on_drop: Arc<UnbindOnDrop>,
@@ -114,17 +88,29 @@ impl Listener {
         Listener::bind_with_driver(addr, config, runtime::start)
     }
 
-    /// Listens on a socket that is already bound. See
+    /// Listens in plaintext on a socket that is already bound, as from socket activation. See
     /// [`Endpoint::from_socket`](crate::Endpoint::from_socket).
     ///
     /// # Errors
     /// `InvalidInput` if the socket is not a bound UDP socket.
     pub fn from_socket(socket: UdpSocket) -> io::Result<Listener> {
-        Listener::from_socket_with_driver(socket, runtime::start)
+        Listener::from_socket_with(socket, &Config::default())
     }
 
-    pub(super) fn from_socket_with_driver(socket: UdpSocket, start: Start) -> io::Result<Listener> {
-        let config = Arc::new(Config::default());
+    /// Like [`Listener::from_socket`], with a configuration for accepted streams, such as their keys.
+    ///
+    /// # Errors
+    /// As [`Listener::from_socket`], or `InvalidInput` for an invalid configuration.
+    pub fn from_socket_with(socket: UdpSocket, config: &Config) -> io::Result<Listener> {
+        Listener::from_socket_with_driver(socket, config, runtime::start)
+    }
+
+    pub(super) fn from_socket_with_driver(
+        socket: UdpSocket,
+        config: &Config,
+        start: Start,
+    ) -> io::Result<Listener> {
+        let config = Arc::new(config.clone());
         let binding =
             Binding::from_foreign_socket(socket, EndpointConfig::default(), &config, start)?;
         Listener::new(binding, config)

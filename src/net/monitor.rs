@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use aqueduct_proto::connection::Info;
 pub use aqueduct_proto::connection::UdpTraffic;
+use aqueduct_proto::crypto::PeerKey;
 
 pub use self::peer::Peer;
 pub use crate::runtime::totals::{CloseKind, Direction, Totals};
@@ -46,6 +47,8 @@ pub struct Connection {
     pub local: SocketAddr,
     /// The peer's address when it was opened.
     pub peer: SocketAddr,
+    /// The key with which the peer has authenticated, in secure mode.
+    pub peer_key: Option<PeerKey>,
     /// Which side has opened it.
     pub direction: Direction,
     /// Its statistics.
@@ -90,6 +93,7 @@ impl Monitor {
         let describe = |conn: ConnectionRef| Connection {
             local: conn.local_addr(),
             peer: conn.peer,
+            peer_key: conn.inspect(|state| state.connection().peer_key().cloned()),
             direction: conn.direction,
             info: conn.info(),
         };

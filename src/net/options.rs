@@ -133,7 +133,8 @@ impl Stream {
         self.conn().lock().failure()
     }
 
-    /// Enables keep-alive probes, or disables them with `None`.
+    /// Enables keep-alive probes, or disables them with `None`. This has no effect on a stream with a
+    /// [peer timeout](aqueduct_proto::Config::with_peer_timeout), which has its own probes.
     ///
     /// # Errors
     /// `InvalidInput` unless both durations are 1 ms to 365 days and the count is at least 1.
@@ -143,6 +144,14 @@ impl Stream {
         self.conn()
             .with(|state, now| state.connection().set_keepalive(now, keepalive));
         Ok(())
+    }
+
+    /// Returns the keep-alive probes in force, which are those of the peer timeout if one is set.
+    ///
+    /// # Errors
+    /// Never fails.
+    pub fn keepalive(&self) -> io::Result<Option<Keepalive>> {
+        Ok(self.conn().inspect(|state| state.connection().keepalive()))
     }
 
     /// Sets how long data may go unacknowledged before the connection fails (RFC 5482). `None`

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A test creates a [`World`], links its hosts, starts a program on each server, and drives the run
-//! with a client. `docs/GUIDE.md` has an example. Each host has a tokio runtime of its own, so
+//! with a client. `docs/SIMULATOR.md` has an example. Each host has a tokio runtime of its own, so
 //! `tokio::spawn`, `tokio::time` and channels work unchanged. [`LogTime`] shows the host and the virtual
 //! time in a log.
 //!

@@ -22,20 +22,6 @@ use crate::runtime::{self, ConnectionRef, Limit, OwnedConnection, Shard, Side, S
 
 /// A reliable byte stream over UDP, like `std::net::TcpStream`.
 ///
-/// As with TCP, a failure is reported once, and later reads return `Ok(0)`. Use [`Stream::failure`]
-/// to tell a failed connection from the normal end of the stream.
-///
-/// Dropping the last handle delivers written data in the background and then closes the connection.
-/// A normal exit waits for that delivery; see [`ExitGuard`](crate::ExitGuard).
-///
-/// A dropped stream keeps its socket until its data is delivered. Beyond 1/32 of the descriptor
-/// limit, or 256, such connections migrate to a shared socket. One with undelivered data stays
-/// until its peer answers there, which a load balancer may prevent. One from a `Socket` with an
-/// address, device or TOS always stays.
-///
-/// A blocking write returns when all its data is buffered. A short write means non-blocking mode, a
-/// timeout, or a failure that the next call reports.
-///
 /// ```
 /// # use aqueduct_net as aqueduct;
 /// use aqueduct::{Listener, Stream};
@@ -59,22 +45,40 @@ use crate::runtime::{self, ConnectionRef, Limit, OwnedConnection, Shard, Side, S
 /// server.join().expect("no panic")?;
 /// # Ok::<(), std::io::Error>(())
 /// ```
+///
+/// # Delivery
+///
+/// The peer reads every byte once and in order, or the connection fails. A blocking write returns when
+/// all its data is buffered. A short write means non-blocking mode, a timeout, or a failure that the
+/// next call reports. To learn that the data has arrived, call [`Stream::close`] or
+/// [`Stream::wait_delivered`].
+///
+/// Dropping the last handle never blocks. The written data is delivered in the background, and a normal
+/// exit of the process waits for that; see [`ExitGuard`](crate::ExitGuard). [`Stream::abort`] discards
+/// the data instead.
+///
+/// # Failures
+///
+/// A stream outlasts outages and changes of address, so by default a read can wait forever for a peer
+/// that has vanished. [`Config::with_peer_timeout`] bounds that wait.
+///
+/// In plaintext, a failure is reported once, as with TCP, and later reads return `Ok(0)`.
+/// [`Stream::failure`] tells it from the normal end of the stream. In secure mode, every later read fails.
+///
+/// # Threads
+///
+/// `&Stream` implements `Read` and `Write`, so threads can share a stream. A stream has no file
+/// descriptor of its own to poll or to set options on.
 pub struct Stream {
     owner: Arc<OwnedConnection>,
 }
 
 impl Stream {
-    /// Connects from a new UDP socket, on a port that this process has not recently used for the
-    /// peer.
+    /// Connects in plaintext, from a new UDP socket in the caller's network namespace.
     ///
-    /// Several addresses are raced as in RFC 8305: families alternate, and the next attempt starts
-    /// after 250 ms or a failure. If the path fails later, the stream fails over to a new socket,
-    /// or to another of these addresses at which the same server responds.
-    ///
-    /// At most 64 addresses are tried, 16 at a time. Each attempt has a new socket in the caller's
-    /// network namespace. A failover takes one more descriptor for a while, or up to 16 behind a
-    /// load balancer. In a process, those take at most 1/8 of the descriptor limit or 1,024, and
-    /// none of the last 8 descriptors.
+    /// Several addresses are raced as in RFC 8305, up to 64 of them. If the path fails later, the stream
+    /// moves to a new socket, or to another of these addresses at which the same server responds. That
+    /// takes further file descriptors for a while.
     ///
     /// # Errors
     /// Returns the error of the last attempt:
@@ -231,10 +235,14 @@ impl Stream {
 
     /// Resets the connection and discards undelivered data.
     ///
-    /// The peer sees `code` in [`Info::reset_code`]. Codes below 256 are reserved and are sent as
-    /// 0.
+    /// The peer sees `code` in [`Info::reset_code`]. Pass 0, or a code of your own from 256 on.
+    ///
+    /// # Panics
+    /// The protocol reserves the codes from 1 to 255. As with an integer overflow, such a code panics
+    /// in a debug build. A release build logs a warning, and sends 0.
+    #[track_caller]
     pub fn abort(&self, code: u16) {
-        let code = ResetCode::from_application(code);
+        let code = application_code(code);
         self.conn().with(|state, _| state.connection().abort(code));
         self.conn().wake_all();
     }
@@ -378,6 +386,25 @@ pub(super) fn connect_error(error: ConnectError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }
 
+/// Converts the argument of [`Stream::abort`]. A release build must not panic, because a proxy may
+/// pass on a code that it has got from a peer.
+#[track_caller]
+pub(super) fn application_code(code: u16) -> ResetCode {
+    let sent = ResetCode::from_application(code);
+    debug_assert!(
+        sent.get() == code,
+        "reset code {code} is reserved; use 0, or 256 and above"
+    );
+    if sent.get() != code {
+        aqueduct_proto::log!(
+            WARN,
+            code,
+            "a reserved reset code is sent as 0; use 256 and above"
+        );
+    }
+    sent
+}
+
 pub(super) fn zero_timeout() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, "cannot set a timeout of zero")
 }
@@ -439,5 +466,17 @@ impl fmt::Debug for Stream {
             .field("local", &self.conn().local)
             .field("peer", &self.conn().peer)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg_attr(debug_assertions, should_panic(expected = "reset code 3 is reserved"))]
+    fn reserved_abort_code_panics_or_is_sent_as_zero() {
+        assert_eq!([0, 256].map(|it| application_code(it).get()), [0, 256]);
+        assert_eq!(application_code(3), ResetCode::ABORTED);
     }
 }

@@ -89,7 +89,7 @@ mod tls_check;
 #[cfg(feature = "tonic")]
 mod tonic;
 
-pub use endpoint::Endpoint;
+pub use endpoint::{Endpoint, EndpointBuilder};
 #[cfg(feature = "hyper")]
 pub use hyper::Connector;
 pub use listener::Listener;

@@ -51,17 +51,17 @@ fn is_timeout(duration: Duration) -> bool {
 
 /// Settings for one connection.
 ///
+/// Pass it to `Stream::connect_with` or `Listener::bind_with`, which fail with `InvalidInput` if a value
+/// is out of range. The order of the `with_*` calls does not matter.
+///
 /// ```
 /// # use aqueduct_proto as aqueduct;
-/// use aqueduct::config::{Config, Keepalive};
+/// use aqueduct::Config;
 /// use std::time::Duration;
 ///
 /// let config = Config::new()
 ///     .with_connect_timeout(Duration::from_secs(5))
-///     .with_user_timeout(Some(Duration::from_secs(30)))
-///     .with_keepalive(Some(Keepalive::default()))
-///     .with_nodelay(true);
-/// assert!(config.nodelay());
+///     .with_peer_timeout(Some(Duration::from_secs(30)));
 /// assert_eq!(config.validate(), Ok(()));
 ///
 /// let error = config.with_udp_payload_max(100).validate().unwrap_err();
@@ -70,6 +70,16 @@ fn is_timeout(duration: Duration) -> bool {
 ///     "udp_payload_max = 100 is out of range: it must be 1200..=65507 bytes"
 /// );
 /// ```
+///
+/// Most programs need only these settings:
+///
+/// | To | Set | At |
+/// |---|---|---|
+/// | Authenticate and encrypt | [`with_security`](Config::with_security) | Both ends |
+/// | Bound the wait for a dead peer | [`with_peer_timeout`](Config::with_peer_timeout) | Each end that must notice |
+/// | Pass networks that block UDP | [`with_tcp`](Config::with_tcp) | Both ends |
+/// | Run behind a balancer | [`with_pool`](Config::with_pool) | The servers |
+/// | Send fewer bytes on a metered link | [`with_fec`](Config::with_fec) | Either end |
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(crate) connect_timeout: Duration,
@@ -81,10 +91,11 @@ pub struct Config {
     pub(crate) idle_probe: Option<Duration>,
     /// `None` stands for the default, which is shorter on loopback and for RPC.
     pub(crate) unreachable_timeout: Option<Duration>,
-    pub(crate) send_buffer: usize,
-    pub(crate) send_buffer_max: usize,
-    pub(crate) receive_window: u32,
-    pub(crate) receive_window_max: u32,
+    // `None` stands for a default. That of each maximum depends on whether its size is set.
+    send_buffer: Option<usize>,
+    send_buffer_max: Option<usize>,
+    receive_window: Option<u32>,
+    receive_window_max: Option<u32>,
     pub(crate) max_ack_delay: Duration,
     pub(crate) udp_payload_max: u16,
     pub(crate) datagram_max: u16,
@@ -121,10 +132,10 @@ impl Default for Config {
             keepalive: None,
             idle_probe: Some(DEFAULT_IDLE_PROBE),
             unreachable_timeout: None,
-            send_buffer: DEFAULT_SEND_BUFFER,
-            send_buffer_max: 64 << 20,
-            receive_window: 256 << 10,
-            receive_window_max: 64 << 20,
+            send_buffer: None,
+            send_buffer_max: None,
+            receive_window: None,
+            receive_window_max: None,
             max_ack_delay: Duration::from_millis(8),
             udp_payload_max: 65_487,
             datagram_max: 65_455,
@@ -211,28 +222,28 @@ impl Config {
         let wide = |window| usize::try_from(window).unwrap_or(usize::MAX);
         let datagram = usize::from(self.udp_payload_max);
         check(
-            buffer.contains(&self.send_buffer),
+            buffer.contains(&self.send_buffer()),
             "send_buffer",
-            Value::Number(self.send_buffer),
+            Value::Number(self.send_buffer()),
             BUFFER,
         )?;
         check(
-            (self.send_buffer..=BUFFER_MAX).contains(&self.send_buffer_max),
+            (self.send_buffer()..=BUFFER_MAX).contains(&self.send_buffer_max()),
             "send_buffer_max",
-            Value::Number(self.send_buffer_max),
+            Value::Number(self.send_buffer_max()),
             "send_buffer ..= 1 GiB",
         )?;
         check(
-            buffer.contains(&wide(self.receive_window)),
+            buffer.contains(&wide(self.receive_window())),
             "receive_window",
-            Value::Number(wide(self.receive_window)),
+            Value::Number(wide(self.receive_window())),
             BUFFER,
         )?;
         check(
-            self.receive_window <= self.receive_window_max
-                && wide(self.receive_window_max) <= BUFFER_MAX,
+            self.receive_window() <= self.receive_window_max()
+                && wide(self.receive_window_max()) <= BUFFER_MAX,
             "receive_window_max",
-            Value::Number(wide(self.receive_window_max)),
+            Value::Number(wide(self.receive_window_max())),
             "receive_window ..= 1 GiB",
         )?;
         check(
@@ -319,7 +330,8 @@ impl Config {
         self.user_timeout.unwrap_or(default)
     }
 
-    /// Sets how long the peer may be silent before the connection fails with `TimedOut`.
+    /// Ends a connection with `TimedOut` once it has had no traffic for this long, even if the peer is
+    /// alive. To notice a dead peer, use [`Config::with_peer_timeout`] instead.
     ///
     /// The lower value of the two sides applies. Responses to keep-alive probes count as traffic.
     /// The default is `None`, and the range is 1 ms to `u32::MAX` ms.
@@ -334,7 +346,8 @@ impl Config {
         self.idle_timeout
     }
 
-    /// Enables keep-alive probes (RFC 1122 s4.2.3.6), which are off by default.
+    /// Enables keep-alive probes (RFC 1122 s4.2.3.6), which are off by default. A
+    /// [peer timeout](Config::with_peer_timeout) is simpler, and overrides them.
     ///
     /// Both durations must be 1 ms to 365 days, and the count at least 1.
     #[must_use]
@@ -358,12 +371,8 @@ impl Config {
     ///
     /// The default is 15 s, and the range is 1 ms to 365 days. Jitter adds up to 10%.
     ///
-    /// A client that waits for a response probes 1, 3 and 7 s after its request, so that the
-    /// response finds a new NAT port. It stops doing so once two writes have gone without a
-    /// response, or up to eight if the server has responded before. A response or a write shutdown
-    /// brings the early probes back, and so does starting to wait in a read. A read that has been
-    /// pending all along does not. Until then, a response that meets a new port waits for the next
-    /// write or probe.
+    /// A client that rarely gets responses may skip the early probes. If its NAT port changes, a response
+    /// then waits for its next write or probe.
     #[must_use]
     pub fn with_idle_probe(mut self, interval: Option<Duration>) -> Self {
         self.idle_probe = interval;
@@ -381,11 +390,8 @@ impl Config {
     /// A firewall that rejects packets sends the same ICMP error as the host of a killed process. A
     /// longer time outlasts longer reloads, and a shorter one notices a killed peer sooner.
     ///
-    /// The default is 6 s, and the range is 1 ms to 365 days. Unless it is set, connections on
-    /// loopback, RPC clients and heartbeats fail after four errors, about four RTTs. Other servers
-    /// then also wait until the client has been silent for 20 s, or for a third more than the
-    /// longer of both sides' intervals of idle probes, because its NAT may have lost its table. Over TCP, the time applies
-    /// to refused connections, and its default is 30 s unless the peer sent a FIN.
+    /// The range is 1 ms to 365 days. The default is 6 s for most clients. It is shorter on loopback and
+    /// for RPC, and longer at a server and over TCP; `docs/spec/BEHAVIOR.md` has those times.
     #[must_use]
     pub fn with_unreachable_timeout(mut self, timeout: Duration) -> Self {
         self.unreachable_timeout = Some(timeout);
@@ -400,12 +406,9 @@ impl Config {
     /// Sets whether a secure handshake may start in the SYN, so that it takes one round trip instead
     /// of two. It is on by default, and is used only if both sides have it on.
     ///
-    /// A server then computes a signature and keeps state before it has validated the client's
-    /// address, for at most [`FAST_HANDSHAKES_MAX`](crate::limits::FAST_HANDSHAKES_MAX) clients at a
-    /// time. With `false`, it keeps nothing until then.
-    ///
-    /// Spoofed SYNs can occupy those places for 30 s after their last packet. That costs the server
-    /// about two signatures per second, and honest clients the saved round trip.
+    /// A server then signs and keeps state for a bounded number of clients whose addresses it has not
+    /// validated. Spoofed SYNs can thus cost it about two signatures per second, and honest clients the
+    /// saved round trip. With `false`, it keeps nothing until it has validated the address.
     #[must_use]
     pub fn with_fast_handshake(mut self, is_enabled: bool) -> Self {
         self.fast_handshake = is_enabled;
@@ -448,78 +451,66 @@ impl Config {
         self.pool
     }
 
-    /// Sets a fixed send buffer size in bytes, like `SO_SNDBUF`.
+    /// Sets the size of the send buffer in bytes, like `SO_SNDBUF`. The size is fixed, unless you also
+    /// set [`Config::with_send_buffer_max`].
     ///
-    /// The buffer holds unsent and unacknowledged data, so it limits the bytes per RTT. Call
-    /// [`Config::with_send_buffer_max`] afterwards to auto-tune upward from this size. The default
-    /// is 1 MiB with auto-tuning, and the range is 2,400 bytes to 1 GiB.
-    ///
-    /// With the default, a write on a slow path also blocks once the unsent data would take about a
-    /// quarter of a second to send, and is at least 64 KiB.
+    /// The buffer holds unsent and unacknowledged data, so it limits the bytes per RTT. The default
+    /// is 1 MiB with auto-tuning, and the range is 2,400 bytes to 1 GiB. With the default, a write on a
+    /// slow path blocks sooner, so that little data waits in the buffer.
     #[must_use]
     pub fn with_send_buffer(mut self, bytes: usize) -> Self {
-        self.send_buffer = bytes;
-        self.send_buffer_max = bytes;
+        self.send_buffer = Some(bytes);
         self
     }
 
     /// Returns the initial send buffer size in bytes.
     pub fn send_buffer(&self) -> usize {
-        self.send_buffer
+        self.send_buffer.unwrap_or(DEFAULT_SEND_BUFFER)
     }
 
     /// Sets the size in bytes to which the send buffer may grow.
     ///
-    /// The buffer grows to twice the congestion window. On loopback, or if the RTT is below 250 µs,
-    /// it stops growing at 1 MiB. Only queued data uses memory. The default is 64 MiB, and the
-    /// range is [`Config::send_buffer`] to 1 GiB.
-    ///
-    /// The buffer returns to its initial size after an idle second, and takes no more than that
-    /// size beyond the peer's window. If both sides write and neither reads, it grows to 4 MiB
-    /// while half of the memory budget is free.
+    /// The buffer grows as far as the path needs, and only queued data uses memory. The default is 64 MiB,
+    /// and the range is [`Config::send_buffer`] to 1 GiB.
     #[must_use]
     pub fn with_send_buffer_max(mut self, bytes: usize) -> Self {
-        self.send_buffer_max = bytes;
+        self.send_buffer_max = Some(bytes);
         self
     }
 
     /// See [`Config::with_send_buffer_max`].
     pub fn send_buffer_max(&self) -> usize {
-        self.send_buffer_max
+        (self.send_buffer_max.or(self.send_buffer)).unwrap_or(64 << 20)
     }
 
-    /// Sets a fixed receive window in bytes, like `SO_RCVBUF`.
+    /// Sets the receive window in bytes, like `SO_RCVBUF`. The size is fixed, unless you also set
+    /// [`Config::with_receive_window_max`].
     ///
-    /// Call [`Config::with_receive_window_max`] afterwards to auto-tune upward from this size. The
-    /// default is 256 KiB with auto-tuning, and the range is 2,400 bytes to 1 GiB.
+    /// The default is 256 KiB with auto-tuning, and the range is 2,400 bytes to 1 GiB.
     #[must_use]
     pub fn with_receive_window(mut self, bytes: u32) -> Self {
-        self.receive_window = bytes;
-        self.receive_window_max = bytes;
+        self.receive_window = Some(bytes);
         self
     }
 
     /// Returns the initial receive window in bytes.
     pub fn receive_window(&self) -> u32 {
-        self.receive_window
+        self.receive_window.unwrap_or(256 << 10)
     }
 
     /// Sets the size in bytes to which the receive window may grow while the application keeps up.
     ///
     /// Only received data uses memory. The default is 64 MiB, and the range is
     /// [`Config::receive_window`] to 1 GiB.
-    ///
-    /// On loopback, or if the RTT is below 250 µs, the window stops at 1 MiB. Below 1 ms, it is
-    /// also limited to half the socket buffer. It returns to its initial size after an idle second.
     #[must_use]
     pub fn with_receive_window_max(mut self, bytes: u32) -> Self {
-        self.receive_window_max = bytes;
+        self.receive_window_max = Some(bytes);
         self
     }
 
     /// See [`Config::with_receive_window_max`].
     pub fn receive_window_max(&self) -> u32 {
-        self.receive_window_max
+        (self.receive_window_max.or(self.receive_window)).unwrap_or(64 << 20)
     }
 
     /// Sets the longest delay of an acknowledgement, which is announced to the peer.
@@ -603,7 +594,8 @@ impl Config {
         self.abort_on_unread
     }
 
-    /// Selects the congestion controller. The default is [`Congestion::Auto`].
+    /// Selects the congestion controller. The default, [`Congestion::Auto`], is BBRv3 on a long path and
+    /// CUBIC on a short one.
     #[must_use]
     pub fn with_congestion(mut self, congestion: Congestion) -> Self {
         self.congestion = congestion;
@@ -633,7 +625,7 @@ impl Config {
     /// Sets whether forward error correction (FEC) may be used. The default is `true`.
     ///
     /// FEC applies on a path with recent loss and an RTT of at least 5 ms. When the sender runs out
-    /// of data, it uses its spare congestion window for repair packets, so that a loss does not
+    /// of data, it uses its unused congestion window for repair packets, so that a loss does not
     /// cost a round trip. Turn FEC off on metered links. If either side turns it off, neither sends
     /// repair packets.
     ///
@@ -646,11 +638,9 @@ impl Config {
     /// | 20 kB | About 1.4 |
     /// | 1 MB or more | About 1.15, and less for a transfer of many round trips |
     ///
-    /// Repair pauses above 15% loss, and while a queue stands from one message to the next. The
-    /// packets lost in an outage do not count. A new connection starts from the loss that earlier
-    /// ones to the same peer have seen, so its handshake and first request are protected too. A
-    /// receiver retains up to 1 MiB of what it has read for decoding, or 48 KiB once a quarter of
-    /// the memory budget is in use.
+    /// Repair pauses above 15% loss, not counting outages, and while the path is congested. A new
+    /// connection starts from the loss that earlier ones to the same peer have seen, so its handshake and
+    /// first request are protected too.
     #[must_use]
     pub fn with_fec(mut self, fec: bool) -> Self {
         self.fec = fec;
@@ -664,13 +654,9 @@ impl Config {
 
     /// Limits how many datagrams a paced connection sends back to back, from 2 to 44.
     ///
-    /// The default of 44 fills one GSO batch, and is not a strict limit. With it, bursts shrink to
-    /// 8 datagrams below 100 Mbit/s, and may exceed 44 if the datagrams are small. After a late
-    /// wakeup, a burst may hold up to 16 ms of data, but at most 256 KiB.
-    ///
-    /// A value below 44 is a strict limit. That helps with rate limiters that drop the tail of each
-    /// burst, but can cost throughput. The limit does not apply to probes, or if the RTT is below
-    /// 250 µs.
+    /// A value below the default of 44 helps with rate limiters that drop the tail of each burst, but can
+    /// cost throughput. It does not apply to probes, or if the RTT is below 250 µs. The default is no
+    /// strict limit, and lets the pacer choose.
     ///
     /// ```
     /// # use aqueduct_proto as aqueduct;

@@ -281,9 +281,6 @@ impl Handshake {
         if !peer.has(Options::SECURE) {
             return cx.fail(CloseReason::Secure(SecureError::PlaintextPeer));
         }
-        if !peer.has(Options::FRAGMENT_STATUS) {
-            return cx.fail(CloseReason::Version);
-        }
         let is_client = match self.is_simultaneous() {
             true => self.local.cid < peer.cid,
             false => cookie.is_some(),

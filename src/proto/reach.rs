@@ -122,6 +122,10 @@ impl Reach {
 
     // --- questions ---
 
+    pub(crate) fn keepalive(&self) -> Option<Keepalive> {
+        self.failure.timeouts.keepalive()
+    }
+
     pub(crate) fn user_timeout(&self) -> Option<Duration> {
         self.failure.timeouts.user_timeout
     }

@@ -226,7 +226,7 @@ pub enum Timer {
     /// Incoming data stopped mid-transfer. A probe checks that the peer still has this side's
     /// current address.
     Silence,
-    /// The connection has been idle for a while, and releases its spare memory.
+    /// The connection has been idle for a while, and releases its unused memory.
     Rest,
 }
 

@@ -39,6 +39,5 @@ pub use crate::types::leader_mode::{
     CommittedLeaderId, LeaderId, LogId, Membership, StoredMembership, check_applied, log_id,
 };
 pub use crate::wire::{
-    APPEND, AppendResponse, PRE_VOTE, SNAPSHOT, V2_FEATURE, VOTE, WIRE_VERSION,
-    is_client_compatible,
+    APPEND, AppendResponse, PRE_VOTE, SNAPSHOT, VOTE, WIRE_VERSION, is_client_compatible,
 };

@@ -1,7 +1,7 @@
 //! Raft, built on [openraft](https://docs.rs/openraft/0.10) 0.10.
 //!
 //! [`RaftNode`] replicates a [`StateMachine`] of yours, and is all that most programs need.
-//! `docs/RAFT.md` shows how to use it.
+//! `docs/cluster/RAFT.md` shows how to use it.
 //!
 //! # Using openraft directly
 //!
@@ -76,6 +76,6 @@ pub use net::{ClassHealth, PeerHealth, RaftNet, RaftNetBuilder, RaftPeer};
 pub use node::{NodeConfig, NodeError, NodeStatus, RaftNode, RequestError, RestoreError};
 pub use timing::elections::{PreVoteTransport, elections, would_vote};
 pub use timing::guard::QuorumGuard;
-pub use timing::lease::handle_vote;
+pub use timing::leader_lease::handle_vote;
 pub use timing::profile::RaftProfile;
 pub use types::{NetTypes, NodeAddr, RaftOf, ReceiveSnapshot, StandardTypes};

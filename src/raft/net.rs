@@ -59,7 +59,7 @@ use crate::monitor::Monitor;
 use crate::net::dialer::Dialer;
 use crate::net::server::Follower;
 use crate::timing::latency::Latency;
-use crate::wire::{Header, SCHEMA_FEATURE, V2_FEATURE, wire_version};
+use crate::wire::{Header, V2_FEATURE, wire_version};
 use crate::{PeerIdentity, QuorumGuard, RaftProfile, RaftServer, RaftService};
 use aqueduct_net::tokio::{Endpoint, Listener};
 use aqueduct_proto::crypto::PeerKey;
@@ -119,7 +119,7 @@ impl<C: NetTypes> RaftNetBuilder<C> {
     /// and its Raft shuts down. When two such clusters meet, a node gives way to a leader with a
     /// majority that knows its ID. Otherwise both keep running and ignore each other. A node also
     /// stops if the leader lacks an entry that it has applied. [`RaftNet::readmit`] lets a node
-    /// return under its ID. `docs/RAFT.md` lists the cases that cannot be detected in time.
+    /// return under its ID. `docs/cluster/RAFT.md` lists the cases that cannot be detected in time.
     ///
     /// Without this call, the node's data is not checked. Even then, a leader treats a follower
     /// that has lost entries as unreachable instead of panicking, and a follower rejects a leader
@@ -540,11 +540,9 @@ impl<C: NetTypes> RaftNet<C> {
     }
 
     pub(crate) fn server_config(&self) -> ServerConfig {
-        ServerConfig {
-            request_max: self.shared.settings.request_bytes_max,
-            body_timeout: self.shared.settings.snapshot_idle,
-            ..ServerConfig::default()
-        }
+        ServerConfig::default()
+            .with_request_max(self.shared.settings.request_bytes_max)
+            .with_body_timeout(self.shared.settings.snapshot_idle)
     }
 
     /// Returns false on a leader that has lost its quorum or [gives way](RaftNet#a-stalled-disk),
@@ -606,9 +604,8 @@ impl<C: NetTypes> RaftNet<C> {
 
 impl<C: NetTypes> Shared<C> {
     fn hello(&self) -> Hello {
-        let schema = self.settings.program.as_ref().map_or(0, |_| SCHEMA_FEATURE);
         Hello {
-            features: V2_FEATURE | schema | self.gate().map_or(0, |_| IDENTIFY_FEATURE),
+            features: V2_FEATURE | self.gate().map_or(0, |_| IDENTIFY_FEATURE),
             cluster: self.me.cluster,
             node: self.me.node.clone(),
             incarnation: self.settings.seed,
@@ -669,10 +666,7 @@ impl<C: NetTypes> Shared<C> {
             dialer: self.dialer.clone(),
             addr: addr.to_owned(),
             hello,
-            config: ClientConfig {
-                hello_timeout: self.settings.connect_timeout,
-                ..ClientConfig::default()
-            },
+            config: ClientConfig::default().with_hello_timeout(self.settings.connect_timeout),
             connect_timeout: self.settings.connect_timeout,
             backoff_max: self.settings.backoff_max,
             identifier: self.identifier.clone(),

@@ -7,7 +7,7 @@
 //!            | 0 u32 | crc32c u32 | bytes u64
 //! ```
 
-use aqueduct_rpc::msg::{Codec, CodecError, Hello, Postcard};
+use aqueduct_rpc::msg::{Codec, CodecError, Postcard};
 use bytes::{Buf, BufMut, Bytes};
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
@@ -37,18 +37,15 @@ pub(crate) const RESERVE: u16 = 0x010a;
 pub(crate) const APPEND_AHEAD: u16 = 0x010b;
 /// The method that returns the shapes of the application's types.
 pub(crate) const SCHEMA: u16 = 0x010c;
-/// The bit of HELLO's `features` with which a node announces [`SCHEMA`].
-pub(crate) const SCHEMA_FEATURE: u32 = 4;
-
 /// The method with which a node asks whether it has been removed.
 pub(crate) const REMOVAL: u16 = 0x010d;
 /// The method for a `RequestVote` with the vote of the leader that has released its followers.
 pub(crate) const RELEASED_VOTE: u16 = 0x010e;
-/// The bit of HELLO's `features` with which a node announces `RELEASED_VOTE` and
-/// [`AppendResponse::ConflictAmong`]. Every peer must have it.
-pub const V2_FEATURE: u32 = 8;
 /// The method with which a leader whose disk has stalled asks how long a sync takes.
 pub(crate) const TIME_SYNC: u16 = 0x010f;
+
+/// A bit that every node sets in HELLO's `features`, because a node of 0.4.0 refuses a peer without it.
+pub(crate) const V2_FEATURE: u32 = 8;
 
 /// The message version.
 const WIRE_BASE: u16 = 0x0009;
@@ -73,15 +70,6 @@ pub(crate) const fn wire_version<L: RaftLeaderId>() -> u16 {
         } else {
             0
         }
-}
-
-/// Fails for a node of a release that is too old. The text does not say which of the two that is, so
-/// that both can log it.
-pub(crate) fn check_release(peer: &Hello) -> Result<(), String> {
-    match peer.features & V2_FEATURE {
-        0 => Err("a node runs a release before 0.3.0; upgrade the cluster to 0.3.0 first".into()),
-        _ => Ok(()),
-    }
 }
 
 /// Returns whether two message versions differ at most in their leader IDs, which only the messages

@@ -9,7 +9,7 @@
 //!   replicates its own record of executed calls can use [`IdemKey`] and [`DedupTable`] instead.
 //! * [`Session`] is the sans-I/O state machine beneath them.
 //!
-//! `docs/RPC.md` is an introduction, and `docs/spec/RPC.md` has the frame format.
+//! `docs/cluster/RPC.md` is an introduction, and `docs/spec/RPC.md` has the frame format.
 //!
 //! # Connections
 //!
@@ -83,6 +83,7 @@ mod retry;
 mod scheduler;
 mod server_config;
 mod session;
+mod setters;
 mod slots;
 mod stamping;
 pub mod tokio;

@@ -1,6 +1,6 @@
 //! Raft tests: openraft's storage suite, disk faults, and clusters on loopback.
 //!
-//! `CONTRIBUTING.md` defines the prefixes `r1_` to `r22_`. Randomized tests print their seed.
+//! `tests/README.md` defines the prefixes `r1_` to `r22_`. Randomized tests print their seed.
 
 pub(crate) mod audit;
 mod backups;

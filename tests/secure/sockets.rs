@@ -178,3 +178,24 @@ fn a_mio_listener_accepts_an_authenticated_connection() {
     };
     assert_eq!(accepted.peer_key(), Some(keys.client.public_key()));
 }
+
+#[test]
+fn provided_sockets_take_keys_and_their_monitors_show_them() {
+    let keys = Keys::new();
+    let [client, server] = keys.configs();
+    let socket = || UdpSocket::bind(LOOPBACK).unwrap();
+    let blocking = Listener::from_socket_with(socket(), &server).unwrap();
+    let asynchronous = aqueduct::tokio::Listener::from_socket_with(socket(), &server).unwrap();
+    for listener in [blocking, asynchronous.into_std().unwrap()] {
+        let address = listener.local_addr().unwrap();
+        listener.set_nonblocking(false).unwrap();
+        assert!(Stream::connect(address).is_err(), "plaintext is refused");
+        let _streams = (
+            Stream::connect_with(address, &client).unwrap(),
+            listener.accept().unwrap(),
+        );
+        let (monitor, key) = (listener.monitor(), Some(keys.client.public_key()));
+        assert_eq!(monitor.connections()[0].peer_key, key);
+        assert_eq!(monitor.peers()[0].key, key);
+    }
+}

@@ -192,7 +192,7 @@ fn modes() -> [Config; 2] {
     [Config::new(), secure()]
 }
 
-/// Prints a row of the table in docs/DEPLOYING.md for each mode. Of 1,000 streams, `required` must have
+/// Prints a row of the table in docs/reference/RESULTS.md for each mode. Of 1,000 streams, `required` must have
 /// the response to a request within `limit`.
 fn measure(servers: usize, count: u64, limit: Duration, required: usize) {
     for config in modes() {

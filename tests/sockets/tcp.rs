@@ -118,8 +118,8 @@ fn hundred_tasks_reach_four_shards() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         for config in configs(TcpMode::Only) {
             runtime.block_on(async {
-                let builder = Endpoint::builder().shards(4).config(config.clone());
-                let endpoint = aqueduct::tokio::Endpoint::bind_with("127.0.0.1:0", builder).await;
+                let builder = aqueduct::tokio::Endpoint::builder().config(config.clone());
+                let endpoint = builder.shards(4).bind("127.0.0.1:0").await;
                 let listener = endpoint.unwrap().listen().unwrap();
                 let (to, mut tasks) = (listener.local_addr().unwrap(), tokio::task::JoinSet::new());
                 for seed in 0..100 {

@@ -55,11 +55,9 @@ pub(super) async fn serve<S: StateMachine>(
         service: interface.service(),
         ..shared.name.hello()
     };
-    let config = ServerConfig {
-        threads: HANDLERS_MAX,
-        connections: shared.config.connections,
-        ..ServerConfig::default()
-    };
+    let config = ServerConfig::default()
+        .with_threads(HANDLERS_MAX)
+        .with_connections(shared.config.connections);
     let large_requests = LargeRequests::new(LARGE_REQUESTS_MAX);
     let service = ReplicaService {
         shared,

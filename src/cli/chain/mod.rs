@@ -1,6 +1,6 @@
 //! A key-value store on chain replication: replicas, a client, and a failover demonstration.
 //!
-//! `docs/CHAIN.md` has a quick start.
+//! `docs/cluster/CHAIN.md` has a quick start.
 
 mod bench;
 mod cli;

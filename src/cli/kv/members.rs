@@ -19,7 +19,8 @@ const POLL: Duration = Duration::from_millis(100);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long a command waits for facts that only its advice needs.
 const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Lets a request that began with the command end first, because its error says more.
+/// The time that the whole command gets beyond its timeout. A request with the same timeout then fails
+/// first, and its error names the cause.
 const LAST_REQUEST: Duration = Duration::from_millis(250);
 
 pub(crate) async fn run(command: Members, out: Output) -> Done {

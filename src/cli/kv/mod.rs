@@ -1,6 +1,6 @@
 //! A replicated key-value store: the node, its command-line client, and a failover demonstration.
 //!
-//! `docs/KV.md` has a quick start, and `docs/OPERATIONS.md` covers running a cluster.
+//! `docs/cluster/KV.md` has a quick start, and `docs/cluster/OPERATIONS.md` covers running a cluster.
 
 mod advice;
 mod backup;

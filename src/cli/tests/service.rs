@@ -6,7 +6,7 @@ use std::net::{Shutdown, TcpListener, UdpSocket};
 use std::thread;
 use std::time::Duration;
 
-use aqueduct::{Config, Listener};
+use aqueduct::Listener;
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::eventually;
 
@@ -137,15 +137,6 @@ fn finished_client_repeats_its_last_ack() {
         stream.write_all(b"response").unwrap();
         stream.close(TIMEOUT).unwrap();
     });
-}
-
-#[test]
-fn server_of_version_2_is_asked_to_upgrade() {
-    let (sandbox, config) = (Sandbox::new(), Config::new().with_role(2));
-    let listener = Listener::bind_with("127.0.0.1:0", &config).unwrap();
-    let udp = listener.local_addr().unwrap();
-    let output = sandbox.run(&format!("tunnel connect {udp} --stdio --insecure"));
-    output.expect(11, "the server is too old; upgrade it");
 }
 
 #[test]

@@ -113,8 +113,8 @@ fn client_of_version_1_reaches_only_the_unnamed_target() {
     let (server, udp) = serve(format!("--to a={to}"));
     assert_eq!(refusal(udp, Config::new(), request), Some(258));
     server.wait_for("there is no --to without a name");
-    let version_2 = Config::new().with_role(2);
-    assert_eq!(refusal(udp, version_2, b"GET / HTTP/1.1"), Some(263));
+    let tunnel = Config::new().with_role(3);
+    assert_eq!(refusal(udp, tunnel, b"GET / HTTP/1.1"), Some(263));
     assert_unused(&target);
 
     let (_server, udp) = serve(format!("--to {to} --to a=127.0.0.1:1"));

@@ -1,19 +1,18 @@
-//! The request that starts a connection in versions 2 and 3 of the tunnel protocol
+//! The request that starts a connection in version 3 of the tunnel protocol
 //! (`docs/spec/TUNNEL.md`).
 //!
 //! Version 1 carries only the program's bytes, so nothing in the stream can announce a later one.
 //! A tunnel sends no datagrams, and announces itself by the largest datagram that it accepts.
 
 use std::fmt;
-use std::ops::RangeInclusive;
 
 /// The datagram limit that this side announces. Programs choose limits too, so a later version must
 /// not take a further one.
 pub(super) const VERSION: u8 = 3;
-/// The first version whose requests can have a [`RunId`].
-const VERSION_WITH_RUNS: u8 = 3;
-/// The roles that announce a version with requests. Any other means version 1.
-pub(super) const VERSIONS: RangeInclusive<u8> = 2..=3;
+/// The version byte of a request with a [`RunId`].
+const WITH_RUN: u8 = 3;
+/// The version byte of a request without one, as `--stdio` and `aqueduct ssh` send it.
+const WITHOUT_RUN: u8 = 2;
 /// The size of the preface, the version and the length of the body.
 pub(super) const HEADER: usize = PREFACE.len() + 2;
 
@@ -59,7 +58,6 @@ pub(super) struct RunId(pub(super) u128);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Request {
-    /// A request without one has the form of version 2.
     pub(super) run: Option<RunId>,
     pub(super) action: Action,
     pub(super) name: ServiceName,
@@ -81,7 +79,7 @@ pub(super) enum Action {
 
 impl Request {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let version = self.run.map_or(2, |_| VERSION_WITH_RUNS);
+        let version = self.run.map_or(WITHOUT_RUN, |_| WITH_RUN);
         let mut body = Vec::from_iter(self.run.into_iter().flat_map(|it| it.0.to_be_bytes()));
         body.extend(match self.action {
             Action::Connect => vec![1],
@@ -98,12 +96,12 @@ impl Request {
     /// Returns the length of the body that follows `header`.
     pub(super) fn body_len(header: [u8; HEADER]) -> Option<usize> {
         let [preface @ .., version, len] = header;
-        (preface == PREFACE && matches!(version, 2 | VERSION_WITH_RUNS)).then_some(len.into())
+        (preface == PREFACE && matches!(version, WITHOUT_RUN | WITH_RUN)).then_some(len.into())
     }
 
     pub(super) fn decode(header: [u8; HEADER], body: &[u8]) -> Option<Self> {
         let (run, body) = match header {
-            [.., VERSION_WITH_RUNS, _] => {
+            [.., WITH_RUN, _] => {
                 let (run, rest) = body.split_first_chunk()?;
                 (Some(RunId(u128::from_be_bytes(*run))), rest)
             }

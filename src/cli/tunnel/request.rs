@@ -6,30 +6,25 @@ use aqueduct::tokio::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::pipe;
-use super::protocol::{Action, HEADER, Request, ServiceName, VERSIONS};
+use super::protocol::{Action, HEADER, Request, ServiceName, VERSION};
 use crate::transport::Server;
 
-/// Returns whether the peer has announced version 2 or later in the handshake.
+/// Returns whether the peer has announced in the handshake that it is a tunnel.
 pub(super) fn is_supported(stream: &Stream) -> bool {
-    version(stream) > 1
-}
-
-/// Returns the peer's highest version.
-fn version(stream: &Stream) -> u8 {
-    let role = stream.blocking().peer_role();
-    role.filter(|it| VERSIONS.contains(it)).unwrap_or(1)
+    stream.blocking().peer_role() == Some(VERSION)
 }
 
 /// Sends `request`. A server of version 1 would pass it on to its target, and so gets nothing.
 pub(super) async fn send(stream: &mut Stream, request: Request) -> io::Result<()> {
     stream.set_zero_linger()?;
     Server::Tunnel.check(stream.blocking())?;
-    let why = match version(stream) {
-        1 if request.name.is_empty() => return Ok(()),
-        1 => "the server is not `tunnel serve`, so it has no named services; omit the name",
-        2 => "the server is too old; upgrade it",
-        _ => return stream.write_all(&request.encode()).await,
-    };
+    if is_supported(stream) {
+        return stream.write_all(&request.encode()).await;
+    }
+    if request.name.is_empty() {
+        return Ok(());
+    }
+    let why = "the server is not `tunnel serve`, so it has no named services; omit the name";
     Err(io::Error::new(ErrorKind::InvalidData, why))
 }
 

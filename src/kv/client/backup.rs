@@ -33,7 +33,7 @@ enum Stage {
     Unreached,
     OtherFounding,
     Refused,
-    /// The node has accepted the request, so the time did not go into the search.
+    /// The node has accepted the request, so the time did not go into the lookup.
     Accepted,
 }
 
@@ -45,7 +45,7 @@ impl KvClient {
     /// counts as another one. A symbolic link is followed. On Unix, the file has mode 0600.
     ///
     /// [`Consistency::Eventual`] works without a majority. The client's timeout
-    /// limits the search for a node, not the transfer. If a transfer fails, the search and its
+    /// limits the lookup of a node, not the transfer. If a transfer fails, the lookup and its
     /// timeout start again, up to eight times. See [`restore`](crate::restore).
     ///
     /// # Errors

@@ -268,10 +268,8 @@ impl Connections {
         // A write takes as long as its replication does, and repeating it at the same leader would
         // only replicate it twice.
         let is_write = method & !FORWARD == WRITE;
-        let options = CallOptions {
-            timeout: Some(if is_write { left } else { left.min(wait.step) }),
-            ..CallOptions::default()
-        };
+        let options =
+            CallOptions::default().with_timeout(if is_write { left } else { left.min(wait.step) });
         let stall = wait.step.max(self.config.attempt);
         let late = RpcError::Deadline {
             maybe_executed: true,
@@ -342,10 +340,7 @@ impl Connections {
             service: "kv client".into(),
             ..Hello::default()
         };
-        let config = msg::ClientConfig {
-            answer_max: ANSWER_BYTES_MAX,
-            ..msg::ClientConfig::default()
-        };
+        let config = msg::ClientConfig::default().with_response_max(ANSWER_BYTES_MAX);
         let not_sent = |error: io::Error| match error.kind() {
             io::ErrorKind::PermissionDenied if self.config.transport.is_secure() => {
                 CallError::Key(error.to_string())

@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 
 use super::addresses::Addresses;
 use super::connections::{CallError, Connections, Deadline};
-use super::search::{Failures, Route, find_leader};
+use super::leader_lookup::{Failures, Route, find_leader};
 use super::{ClientConfig, KvError};
 use crate::protocol::{FORWARD, MEMBERS, NOT_MEMBER, NodeStatus, Outcome, REQUEST_BYTES_MAX};
 
@@ -30,7 +30,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(160);
 const PREFERRED_NODE_BACKOFF: Duration = Duration::from_secs(5);
 /// The minimum time to wait for the leader's response before asking the other nodes for a new
 /// leader. The client waits four times the usual latency if that is longer.
-const LEADER_SEARCH_DELAY_MIN: Duration = Duration::from_millis(100);
+const LEADER_LOOKUP_DELAY_MIN: Duration = Duration::from_millis(100);
 /// How long a follower forwards before the client looks for the leader again.
 const FORWARDING_PERIOD: Duration = Duration::from_secs(10);
 const NO_ADDRESS: &str = "no node address is known";
@@ -72,7 +72,7 @@ struct Call {
     body: Bytes,
     target: Target,
     failures: Failures,
-    /// One more than the attempts that a follower has failed to forward. Each makes the search wait
+    /// One more than the attempts that a follower has failed to forward. Each makes the lookup wait
     /// longer for the leader, because that follower may be unable to reach it.
     grace_multiple: u32,
 }
@@ -433,7 +433,7 @@ impl Router {
     }
 
     /// Returns where the leader is, after a failed attempt. The address that the node has `named`
-    /// saves a search, unless it is new or has failed.
+    /// saves a lookup, unless it is new or has failed.
     async fn next_address(
         &self,
         call: &mut Call,
@@ -468,7 +468,7 @@ impl Router {
         grace_multiple: Option<u32>,
     ) -> Route {
         let latency = self.known().latency;
-        tokio::time::sleep(LEADER_SEARCH_DELAY_MIN.max(latency * 4)).await;
+        tokio::time::sleep(LEADER_LOOKUP_DELAY_MIN.max(latency * 4)).await;
         let mut asked = self.known().addresses.others(address);
         loop {
             let round = tokio::time::sleep(step);
@@ -529,7 +529,7 @@ impl Call {
     }
 }
 
-/// Returns whether the search for a leader includes the node that gave this response.
+/// Returns whether the lookup of a leader includes the node that gave this response.
 fn may_serve_soon<A>(method: u16, outcome: &Outcome<A>) -> bool {
     match outcome {
         // It may be elected next.

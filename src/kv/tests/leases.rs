@@ -1,5 +1,5 @@
 //! Tests that leases expire neither early nor much too late, and tests locks and fencing (scenarios
-//! K4, K5 and K6 in CONTRIBUTING.md).
+//! K4, K5 and K6 in tests/README.md).
 
 use aqueduct_proto::time::Time;
 use aqueduct_testkit::{in_seed_set, tier};

@@ -1,5 +1,5 @@
 //! Tests many clients that race for one key, with reordered and duplicated commands (scenarios K2
-//! and K3 in CONTRIBUTING.md).
+//! and K3 in tests/README.md).
 
 use aqueduct_testkit::random::Random;
 use aqueduct_testkit::{in_seed_set, tier};

@@ -114,6 +114,18 @@ impl Stream {
     }
 }
 
+impl From<crate::Stream> for Stream {
+    fn from(stream: crate::Stream) -> Self {
+        Stream::Aqueduct(stream)
+    }
+}
+
+impl From<TcpStream> for Stream {
+    fn from(stream: TcpStream) -> Self {
+        Stream::Tcp(stream)
+    }
+}
+
 async fn connect_aqueduct(addr: SocketAddr, config: &Config) -> io::Result<Stream> {
     let owner = begin(&runtime::common()?, addr, &Arc::new(config.clone()))?;
     // `opened` finds the same result, without blocking.

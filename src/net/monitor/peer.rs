@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use aqueduct_proto::connection::{Info, TcpState};
+use aqueduct_proto::crypto::PeerKey;
 
 use super::Connection;
 
@@ -14,6 +15,7 @@ const SILENT_AFTER: Duration = Duration::from_secs(5);
 /// A remote endpoint with open connections, at one moment.
 ///
 /// All streams from `Stream::connect` in a process have one endpoint, as do those of a listener.
+/// An endpoint that uses several keys is one peer for each key.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Peer {
@@ -21,6 +23,9 @@ pub struct Peer {
     pub address: SocketAddr,
     /// See [`Info::peer_incarnation`]. It identifies the peer, also after a change of address.
     pub incarnation: Option<u64>,
+    /// The key with which it has authenticated, in secure mode. Unlike the address, the key tells
+    /// devices apart behind a NAT or a proxy.
+    pub key: Option<PeerKey>,
     /// The number of its connections.
     pub connections: usize,
     /// The smoothed RTT of the connection that it has used last.
@@ -43,7 +48,10 @@ impl Peer {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for connection in connections.iter().filter(|it| needs_peer(&it.info)) {
             let id = connection.info.peer_incarnation.ok_or(connection.peer);
-            groups.entry(id).or_default().push(connection);
+            groups
+                .entry((id, &connection.peer_key))
+                .or_default()
+                .push(connection);
         }
         let mut peers = Vec::from_iter(groups.values().filter_map(|it| Peer::of(it)));
         peers.sort_by_key(|it| (it.address, it.incarnation));
@@ -59,6 +67,7 @@ impl Peer {
         Some(Peer {
             address: last.peer,
             incarnation: last.info.peer_incarnation,
+            key: last.peer_key.clone(),
             connections: connections.len(),
             srtt: last.info.srtt,
             since_heard,

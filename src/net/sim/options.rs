@@ -8,7 +8,7 @@ use std::time::Duration;
 use aqueduct_proto::config::{Config, Keepalive};
 use aqueduct_proto::connection::Info;
 use aqueduct_proto::crypto::{PeerKey, TlsInfo};
-use aqueduct_proto::error::{CloseReason, ResetCode};
+use aqueduct_proto::error::CloseReason;
 use aqueduct_sim::Io;
 
 use super::Stream;
@@ -76,6 +76,11 @@ impl Stream {
         })
     }
 
+    /// Returns the keep-alive probes. See [`crate::tokio::Stream::keepalive`].
+    pub fn keepalive(&self) -> io::Result<Option<Keepalive>> {
+        self.with_connection(|it| it.keepalive())
+    }
+
     /// Sets the user timeout. See [`crate::tokio::Stream::set_user_timeout`].
     pub fn set_user_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         Config::default()
@@ -116,7 +121,7 @@ impl Stream {
     /// Resets the connection. See [`crate::tokio::Stream::abort`].
     pub fn abort(&self, code: u16) {
         // These fail only if the host was killed.
-        let _ = self.with(|io| io.abort(ResetCode::from_application(code)));
+        let _ = self.with(|io| io.abort(crate::stream::application_code(code)));
         let _ = self.wake_all();
     }
 

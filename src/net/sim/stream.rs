@@ -13,7 +13,7 @@ use aqueduct_proto::config::Config;
 use aqueduct_proto::connection::{Connection, Linger, ReadError, WriteError};
 use aqueduct_proto::error::{CloseReason, TlsAlert};
 use aqueduct_sim::{ConnectionKey, HostId, Io};
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop;
 
@@ -196,6 +196,24 @@ impl Stream {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<usize>> {
         self.poll_filling(cx, buf, |io, into| io.peek(into))
+    }
+
+    /// Reads up to `max` bytes. See [`crate::tokio::Stream::read_bytes`].
+    ///
+    /// # Cancel safety
+    /// Cancelling loses no data.
+    pub async fn read_bytes(&self, max: usize) -> io::Result<Bytes> {
+        let mut read = vec![0; max.min(STEP_MAX)];
+        let len = poll_fn(|cx| self.poll(cx, || self.try_read(&mut read))).await?;
+        Ok(Bytes::copy_from_slice(&read[..len]))
+    }
+
+    /// Writes from a shared buffer. See [`crate::tokio::Stream::write_bytes`].
+    ///
+    /// # Cancel safety
+    /// A cancelled call has written nothing.
+    pub async fn write_bytes(&self, data: Bytes) -> io::Result<usize> {
+        poll_fn(|cx| self.poll(cx, || self.try_write(&data))).await
     }
 
     /// Waits until the written data is delivered. See [`crate::tokio::Stream::wait_delivered`].

@@ -5,6 +5,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use aqueduct_proto::config::{Config, EndpointConfig};
 use aqueduct_proto::endpoint::DropReason;
 use tokio::net::ToSocketAddrs;
 
@@ -15,7 +16,7 @@ use crate::connect::handshake_result;
 use crate::error::{blocked_error, failed};
 use crate::monitor::Monitor;
 use crate::runtime::{self, Side};
-use crate::{Endpoint as Blocking, EndpointBuilder, Report};
+use crate::{Endpoint as Blocking, Report};
 
 /// A UDP socket that carries many connections. This is the async form of [`crate::Endpoint`].
 ///
@@ -71,11 +72,13 @@ impl Endpoint {
         builder: EndpointBuilder,
     ) -> io::Result<Endpoint> {
         let addrs: Vec<SocketAddr> = lookup_host(addr).await?.collect();
-        let inner = builder.bind_with_driver(&addrs[..], runtime::tokio::start)?;
+        let inner = builder
+            .0
+            .bind_with_driver(&addrs[..], runtime::tokio::start)?;
         Ok(Endpoint { inner })
     }
 
-    /// Returns a builder for [`Endpoint::bind_with`] and [`Endpoint::from_socket_with`].
+    /// Returns a builder for an endpoint with custom settings.
     pub fn builder() -> EndpointBuilder {
         EndpointBuilder::new()
     }
@@ -94,12 +97,12 @@ impl Endpoint {
     /// Like [`Endpoint::from_socket`], with the settings of a builder.
     ///
     /// # Errors
-    /// As [`EndpointBuilder::build`].
+    /// As [`crate::EndpointBuilder::build`].
     ///
     /// # Panics
     /// As [`Endpoint::bind`].
     pub fn from_socket_with(socket: UdpSocket, builder: EndpointBuilder) -> io::Result<Endpoint> {
-        let inner = builder.build_with_driver(socket, runtime::tokio::start)?;
+        let inner = builder.0.build_with_driver(socket, runtime::tokio::start)?;
         Ok(Endpoint { inner })
     }
 
@@ -191,7 +194,7 @@ impl Endpoint {
     }
 
     /// Returns the configuration of the endpoint's connections.
-    pub fn config(&self) -> &aqueduct_proto::Config {
+    pub fn config(&self) -> &Config {
         self.inner.config()
     }
 
@@ -220,5 +223,71 @@ impl Endpoint {
 impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.inner.fmt(f)
+    }
+}
+
+/// Settings for an async [`Endpoint`].
+///
+/// ```
+/// # mod aqueduct { pub use {aqueduct_net::*, aqueduct_proto::*}; }
+/// use aqueduct::Config;
+/// use aqueduct::tokio::Endpoint;
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> std::io::Result<()> {
+/// let config = Config::new().with_nodelay(true);
+/// let endpoint: Endpoint = Endpoint::builder().config(config).bind("127.0.0.1:0").await?;
+/// assert!(endpoint.config().nodelay());
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, Default)]
+#[must_use = "call `bind` or `build` to create the endpoint"]
+pub struct EndpointBuilder(crate::EndpointBuilder);
+
+impl EndpointBuilder {
+    /// Returns the default settings.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the configuration of the socket and its shared resources.
+    pub fn endpoint_config(self, config: EndpointConfig) -> Self {
+        Self(self.0.endpoint_config(config))
+    }
+
+    /// Sets the configuration of each connection.
+    pub fn config(self, config: Config) -> Self {
+        Self(self.0.config(config))
+    }
+
+    /// Sets the number of event loops. See [`crate::EndpointBuilder::shards`].
+    pub fn shards(self, count: usize) -> Self {
+        Self(self.0.shards(count))
+    }
+
+    /// Binds the endpoint.
+    ///
+    /// # Errors
+    /// As [`Endpoint::bind_with`].
+    ///
+    /// # Panics
+    /// As [`Endpoint::bind`].
+    ///
+    /// # Cancel safety
+    /// As [`Endpoint::bind`].
+    pub async fn bind<A: ToSocketAddrs>(self, addr: A) -> io::Result<Endpoint> {
+        Endpoint::bind_with(addr, self).await
+    }
+
+    /// Builds the endpoint on a socket that is already bound.
+    ///
+    /// # Errors
+    /// As [`Endpoint::from_socket_with`].
+    ///
+    /// # Panics
+    /// As [`Endpoint::bind`].
+    pub fn build(self, socket: UdpSocket) -> io::Result<Endpoint> {
+        Endpoint::from_socket_with(socket, self)
     }
 }

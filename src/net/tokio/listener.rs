@@ -75,7 +75,7 @@ impl Listener {
         )?)
     }
 
-    /// Listens on a socket that is already bound. See [`crate::Endpoint::from_socket`].
+    /// Listens in plaintext on a socket that is already bound. See [`crate::Endpoint::from_socket`].
     ///
     /// # Errors
     /// `InvalidInput` if the socket is not a bound UDP socket.
@@ -83,8 +83,20 @@ impl Listener {
     /// # Panics
     /// As [`Listener::bind`].
     pub fn from_socket(socket: UdpSocket) -> io::Result<Listener> {
+        Listener::from_socket_with(socket, &Config::default())
+    }
+
+    /// Like [`Listener::from_socket`], with a configuration for accepted streams, such as their keys.
+    ///
+    /// # Errors
+    /// As [`Listener::from_socket`], or `InvalidInput` for an invalid configuration.
+    ///
+    /// # Panics
+    /// As [`Listener::bind`].
+    pub fn from_socket_with(socket: UdpSocket, config: &Config) -> io::Result<Listener> {
         Listener::from_std(Blocking::from_socket_with_driver(
             socket,
+            config,
             runtime::tokio::start,
         )?)
     }

@@ -94,12 +94,21 @@ impl Stream {
         self.blocking().ttl()
     }
 
-    /// Enables keep-alive probes, or disables them with `None`.
+    /// Enables keep-alive probes, or disables them with `None`. This has no effect on a stream with a
+    /// [peer timeout](aqueduct_proto::Config::with_peer_timeout), which has its own probes.
     ///
     /// # Errors
     /// `InvalidInput` unless both durations are 1 ms to 365 days and the count is at least 1.
     pub fn set_keepalive(&self, keepalive: Option<Keepalive>) -> io::Result<()> {
         self.blocking().set_keepalive(keepalive)
+    }
+
+    /// Returns the keep-alive probes in force, which are those of the peer timeout if one is set.
+    ///
+    /// # Errors
+    /// Never fails.
+    pub fn keepalive(&self) -> io::Result<Option<Keepalive>> {
+        self.blocking().keepalive()
     }
 
     /// Sets how long data may go unacknowledged before the connection fails (RFC 5482). `None`
@@ -136,8 +145,11 @@ impl Stream {
 
     /// Resets the connection and discards undelivered data.
     ///
-    /// The peer sees `code` in [`Info::reset_code`]. Codes below 256 are reserved and are sent as
-    /// 0.
+    /// The peer sees `code` in [`Info::reset_code`]. Pass 0, or a code of your own from 256 on.
+    ///
+    /// # Panics
+    /// As [`crate::Stream::abort`].
+    #[track_caller]
     pub fn abort(&self, code: u16) {
         self.blocking().abort(code);
     }

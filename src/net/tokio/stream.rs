@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use aqueduct_proto::config::Config;
 use aqueduct_proto::connection::{Connection, ReadError, WriteError};
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::ToSocketAddrs;
 use tokio::task::coop;
@@ -31,6 +31,7 @@ use crate::stream::begin;
 /// may wait in the async methods.
 ///
 /// Dropping the stream delivers written data in the background and then closes the connection.
+/// [Delivery](crate::Stream#delivery) and [failures](crate::Stream#failures) are as for the blocking stream.
 ///
 /// ```
 /// # use aqueduct_net as aqueduct;
@@ -259,6 +260,40 @@ impl Stream {
 
     // --- methods that tokio's `TcpStream` lacks ---
 
+    /// Reads up to `max` bytes, without copying large segments. The result is empty at the end of the
+    /// stream. See [`crate::Stream::read_bytes`].
+    ///
+    /// # Errors
+    /// The same as for a read.
+    ///
+    /// # Cancel safety
+    /// Cancelling loses no data.
+    pub async fn read_bytes(&self, max: usize) -> io::Result<Bytes> {
+        coop::consume_budget().await;
+        let conn = self.conn();
+        let outcome = conn.wait_on([Side::Read], |state| {
+            completed_read(state.connection().read_bytes(max))
+        });
+        io_result(conn, outcome.await, read_error)
+    }
+
+    /// Queues data from a shared buffer and returns the number of bytes accepted, which may be fewer
+    /// than all. See [`crate::Stream::write_bytes`].
+    ///
+    /// # Errors
+    /// The same as for a write.
+    ///
+    /// # Cancel safety
+    /// A cancelled call has written nothing.
+    pub async fn write_bytes(&self, data: Bytes) -> io::Result<usize> {
+        coop::consume_budget().await;
+        let conn = self.conn();
+        let outcome = conn.wait_on([Side::Write], |state| {
+            completed_write(state.write(|connection| connection.write_bytes(&data)))
+        });
+        io_result(conn, outcome.await, write_error)
+    }
+
     /// Waits until all data written so far is delivered. Use `tokio::time::timeout` to limit the
     /// wait.
     ///
@@ -440,9 +475,9 @@ impl Stream {
 
 /// Returns the result of a read, or `None` if it would block.
 #[inline]
-fn completed_read(outcome: Result<usize, ReadError>) -> Option<Result<usize, Box<ReadError>>> {
+fn completed_read<T>(outcome: Result<T, ReadError>) -> Option<Result<T, Box<ReadError>>> {
     match outcome {
-        Ok(len) => Some(Ok(len)),
+        Ok(read) => Some(Ok(read)),
         Err(ReadError::Blocked) => None,
         Err(error) => Some(Err(Box::new(error))),
     }
@@ -459,11 +494,11 @@ fn completed_write(outcome: Result<usize, WriteError>) -> Option<Result<usize, B
 }
 
 #[inline]
-fn io_result<E>(
+fn io_result<T, E>(
     conn: &ConnectionRef,
-    outcome: Result<Result<usize, Box<E>>, Blocked>,
+    outcome: Result<Result<T, Box<E>>, Blocked>,
     convert: impl FnOnce(&ConnectionRef, E) -> io::Error,
-) -> io::Result<usize> {
+) -> io::Result<T> {
     match outcome {
         Ok(outcome) => outcome.map_err(|error| convert(conn, *error)),
         Err(blocked) => Err(blocked_error(conn.peer, blocked)),

@@ -124,6 +124,23 @@ fn buffer_sizes_are_checked_at_range_boundaries() {
     check_all(&cases);
 }
 
+#[test]
+fn a_maximum_that_is_set_before_its_size_is_kept() {
+    let config = Config::new()
+        .with_send_buffer_max(8_000)
+        .with_send_buffer(4_000)
+        .with_receive_window_max(9_000)
+        .with_receive_window(5_000);
+    assert_eq!(
+        (config.send_buffer(), config.send_buffer_max()),
+        (4_000, 8_000)
+    );
+    assert_eq!(
+        (config.receive_window(), config.receive_window_max()),
+        (5_000, 9_000)
+    );
+}
+
 fn check_all(cases: &[(&str, Config, Config)]) {
     for (name, bad, good) in cases {
         assert_eq!(bad.validate().map_err(|error| error.name()), Err(*name));
@@ -181,7 +198,7 @@ fn getters_return_the_configured_values() {
     assert_eq!(config.keepalive(), Some(keepalive));
     assert_eq!(config.send_buffer(), 4_000);
     assert_eq!(config.receive_window(), 5_000);
-    // Setting a size also sets its maximum, so a higher maximum must be set afterwards.
+    // A size without a maximum is fixed.
     assert_eq!(config.send_buffer_max(), 4_000);
     assert_eq!(config.receive_window_max(), 5_000);
     let tuned = config

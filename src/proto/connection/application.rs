@@ -1,4 +1,4 @@
-//! The application's calls: write, read and shutdown. docs/SEMANTICS.md specifies their results.
+//! The application's calls: write, read and shutdown. docs/spec/BEHAVIOR.md specifies their results.
 
 use std::time::Duration;
 
@@ -202,6 +202,11 @@ impl Connection {
     /// Sets keep-alive, or turns it off.
     pub fn set_keepalive(&mut self, now: Time, keepalive: Option<Keepalive>) {
         self.reach.set_keepalive(now, keepalive, &mut self.timers);
+    }
+
+    /// Returns the keep-alive probes in force, which are those of the peer timeout if one is set.
+    pub fn keepalive(&self) -> Option<Keepalive> {
+        self.reach.keepalive()
     }
 
     /// Sets the user timeout, or turns it off.

@@ -103,8 +103,8 @@ impl Buffers {
     }
 
     /// Returns whether there is memory for what only saves time, such as FEC.
-    pub(super) fn has_spare_share(&self) -> bool {
-        self.account.has_spare_share()
+    pub(super) fn has_unused_share(&self) -> bool {
+        self.account.has_unused_share()
     }
 
     /// Retains recently read data for FEC as far as memory allows.
@@ -208,7 +208,7 @@ impl Buffers {
     pub(super) fn on_datagram(&mut self, data: &[u8], is_wanted: bool) -> bool {
         // A connection is never evicted for its unread datagrams, so they must not fill the last
         // quarter of the budget.
-        let may_queue = !self.datagrams.has_arrived() || self.account.has_spare_share();
+        let may_queue = !self.datagrams.has_arrived() || self.account.has_unused_share();
         let after = self.memory().saturating_add(data.len());
         let is_kept = may_queue && self.account.admits(after) && is_wanted;
         self.datagrams.on_received(data, is_kept);

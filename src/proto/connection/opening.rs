@@ -176,8 +176,7 @@ impl Connection {
         if self.reach.routing.is_over_tcp() {
             self.apply_transport();
         }
-        let has = |feature| self.config.fec() && params.has(feature);
-        if has(Options::REPAIR) && has(Options::SLIDING) {
+        if self.config.fec() && params.has(Options::REPAIR) {
             self.buffers.fec.enable();
             self.recovery.allow_late_repair_acks();
         }

@@ -62,10 +62,10 @@ impl Connection {
         // On a low-RTT path, add one datagram to cwnd when deciding whether to probe. The receive
         // window limits the flight to whole datagrams, and cwnd grows only as far as it is used. So
         // cwnd alone would stop just short of what the next probe requires.
-        let spare = if is_near { self.mtu.size() } else { 0 };
+        let extra = if is_near { self.mtu.size() } else { 0 };
         let sender = SenderState {
             waiting: self.unsent(),
-            cwnd: self.recovery.cwnd().saturating_add(spare.into()),
+            cwnd: self.recovery.cwnd().saturating_add(extra.into()),
             is_near,
         };
         let size = self.mtu.next_probe(now, sender)?;

@@ -1,7 +1,7 @@
 //! Chooses the connections to evict when the endpoint's memory is exhausted.
 //!
 //! Only stalled connections are evicted, starting with the one that has been stalled longest. A
-//! stream whose FIN was acknowledged is spared at first, because its sender regards it as
+//! stream whose FIN was acknowledged is exempt at first, because its sender regards it as
 //! delivered. It is discarded only if memory stays exhausted for [`LAST_RESORT_AFTER`].
 //!
 //! If the connection of such a stream mostly holds a stalled response, that is reset earlier, and
@@ -26,7 +26,7 @@ pub(super) struct Stalled {
     waiting: StallQueue,
     /// The stalled connections that survived [`Eviction::Unconfirmed`], for example because they
     /// hold a received stream whose FIN was acknowledged.
-    spared: StallQueue,
+    exempt: StallQueue,
     /// Whether eviction is in progress: memory was exhausted, and too little has been freed since.
     is_evicting: bool,
     /// The start of the current period of uninterrupted memory exhaustion.
@@ -41,7 +41,7 @@ impl Stalled {
 
     pub(super) fn remove(&mut self, handle: Handle) {
         self.waiting.remove(handle);
-        self.spared.remove(handle);
+        self.exempt.remove(handle);
     }
 }
 
@@ -111,9 +111,9 @@ impl Endpoint {
         let is_overdue = |start: Time| super::since(now, start) >= LAST_RESORT_AFTER;
         // Once last-resort evictions have begun, they continue until enough memory is free.
         let is_due = stalled.is_evicting && stalled.exhausted_since.is_some_and(is_overdue);
-        let oldest = stalled.spared.first();
+        let oldest = stalled.exempt.first();
         if let Some((_, handle)) = oldest.filter(|(since, _)| is_due && is_overdue(*since)) {
-            stalled.spared.remove(handle);
+            stalled.exempt.remove(handle);
             return Some((handle, Eviction::LastResort));
         }
         let is_exhausted = self.budget.is_exhausted();
@@ -131,7 +131,7 @@ impl Endpoint {
         };
         let (since, handle) = stalled.waiting.first().filter(|_| stalled.is_evicting)?;
         stalled.waiting.remove(handle);
-        stalled.spared.insert(handle, since);
+        stalled.exempt.insert(handle, since);
         Some(handle)
     }
 

@@ -19,7 +19,7 @@ impl Offer {
     /// Creates the parameters for a listener with this configuration.
     pub(super) fn new(config: &Config, incarnation: u64) -> Self {
         Offer {
-            window: Window::new(config.receive_window),
+            window: Window::new(config.receive_window()),
             max_datagram: config.udp_payload_max,
             is_fast: config.is_secure() && config.fast_handshake(),
             options: announced_options(config, incarnation),

@@ -181,8 +181,8 @@ impl Path {
         (self.change, self.abandoned) = (None, None);
     }
 
-    /// Returns whether all that has arrived from the candidate is one check of UDP. Its challenges
-    /// are as large, so that the check covers both directions.
+    /// Returns whether the candidate has sent only one packet, to check whether UDP works again. The
+    /// challenges to it are then as large as that packet, so that the check covers both directions.
     pub(crate) fn is_answering_udp_check(&self) -> bool {
         self.change.as_ref().is_some_and(|it| {
             let transports = (self.current.transport, it.candidate.transport);

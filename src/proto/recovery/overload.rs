@@ -7,7 +7,7 @@
 //! While the path is full, a timeout sends a small probe instead of data, and repair packets and
 //! early MTU probes are left out.
 //!
-//! A plain cap near the summed delivery rate would be simpler than the `search`, but CUBIC flows
+//! A plain cap near the summed delivery rate would be simpler than the `rate_finder`, but CUBIC flows
 //! starve it. The pacer ignores a queue without loss, because draining that by rate costs a tenth
 //! of the goodput on LTE. A minimum window and a probe timeout of one packet cannot replace the
 //! pacer either, because they send more bytes for less goodput. The judge's `many` paths show its
@@ -17,7 +17,7 @@
 //! apply, though the latter allows at least two packets per RTT. Its probes and ACKs never wait.
 
 mod pacer;
-mod search;
+mod rate_finder;
 
 use std::fmt::Debug;
 use std::panic::{RefUnwindSafe, UnwindSafe};

@@ -408,7 +408,7 @@ impl Assembler {
         len + 2 * CHUNK_BYTES + self.slab_refs.room_for_next()
     }
 
-    /// Frees spare memory. Call it when the connection has been idle for a while.
+    /// Frees unused memory. Call it when the connection has been idle for a while.
     ///
     /// Until then, up to 1 MiB is kept for reuse, so that an active stream does not allocate.
     pub fn shrink(&mut self) {

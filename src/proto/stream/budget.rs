@@ -175,14 +175,14 @@ impl Account {
     }
 
     /// Returns whether the share has room for optional buffers, such as those of error correction.
-    pub(crate) fn has_spare_share(&self) -> bool {
+    pub(crate) fn has_unused_share(&self) -> bool {
         self.share().saturating_sub(self.held) >= OPTIONAL_BYTES
     }
 
     /// Returns how many bytes a receiver may retain after they are read, for error correction.
     pub(crate) fn history_allowance(&self) -> usize {
         match &self.budget {
-            Some(_) if !self.has_spare_share() => 0,
+            Some(_) if !self.has_unused_share() => 0,
             Some(budget) if budget.held() > budget.limit / 4 => SHORT_HISTORY_BYTES,
             _ => REPAIR_HISTORY_BYTES_MAX,
         }
@@ -386,7 +386,7 @@ mod tests {
         assert_eq!(budget.share(), usize::MAX);
         accounts[2].settle(260 * STEP);
         assert_eq!(budget.share(), 166 * STEP * 3 / 4);
-        assert!(accounts[9].has_spare_share() && !accounts[0].has_spare_share());
+        assert!(accounts[9].has_unused_share() && !accounts[0].has_unused_share());
         accounts[2].settle(440 * STEP);
         assert_eq!(budget.share(), 0);
         accounts[1].trim(0);

@@ -24,11 +24,11 @@ use crate::wire::Offset;
 /// A reader that keeps up empties all chunks after each batch. Reallocating them each time would
 /// triple the cost of a segment (measured: 180 ns instead of 64 ns). [`ChunkStore::shrink`] frees
 /// them.
-const SPARE_MIN: usize = 32;
+const FREE_MIN: usize = 32;
 /// The most empty chunks kept for reuse. They total 1 MiB, which is the window on loopback. A
 /// loopback reader consumes 160 KiB at a time, and reallocating that much each time costs a tenth
 /// of the receiver's CPU time.
-const SPARE_MAX: usize = 512;
+const FREE_MAX: usize = 512;
 
 type Chunk = Box<[u8; CHUNK_BYTES]>;
 
@@ -44,7 +44,7 @@ pub(super) struct ChunkStore {
     /// The most chunks that were allocated in `chunks` at once since the last call to `shrink`.
     held_max: usize,
     #[serde(skip)]
-    spare: Vec<Chunk>,
+    free: Vec<Chunk>,
 }
 
 impl ChunkStore {
@@ -91,12 +91,12 @@ impl ChunkStore {
         if self.chunks.len() <= index {
             self.chunks.resize_with(index + 1, || None);
         }
-        let (held, spare) = (&mut self.held, &mut self.spare);
+        let (held, free) = (&mut self.held, &mut self.free);
         let held_max = &mut self.held_max;
         self.chunks[index].get_or_insert_with(|| {
             *held += 1;
             *held_max = (*held_max).max(*held);
-            spare.pop().unwrap_or_else(|| Box::new([0; CHUNK_BYTES]))
+            free.pop().unwrap_or_else(|| Box::new([0; CHUNK_BYTES]))
         })
     }
 
@@ -171,22 +171,22 @@ impl ChunkStore {
     fn pop_front(&mut self) {
         if let Some(chunk) = self.chunks.pop_front().flatten() {
             self.held -= 1;
-            // A partly read chunk stays in place, and counts as one of the spare ones.
-            if self.spare.len() + usize::from(self.held > 0) < self.spare_max() {
-                self.spare.push(chunk);
+            // A partly read chunk stays in place, and counts as one of the free ones.
+            if self.free.len() + usize::from(self.held > 0) < self.free_max() {
+                self.free.push(chunk);
             }
         }
     }
 
     /// Returns how many empty chunks may be kept for reuse: seven eighths of the peak number in
     /// use, within fixed bounds.
-    fn spare_max(&self) -> usize {
-        (self.held_max - self.held_max / 8).clamp(SPARE_MIN, SPARE_MAX)
+    fn free_max(&self) -> usize {
+        (self.held_max - self.held_max / 8).clamp(FREE_MIN, FREE_MAX)
     }
 
-    /// Frees the spare chunks.
+    /// Deallocates the free chunks.
     pub(super) fn shrink(&mut self) {
-        self.spare = Vec::new();
+        self.free = Vec::new();
         self.held_max = self.held;
         if self.chunks.is_empty() {
             self.chunks = VecDeque::new();
@@ -206,10 +206,7 @@ impl ChunkStore {
             self.chunks.iter().flatten().count(),
             "chunks miscounted"
         );
-        assert!(
-            self.spare.len() <= SPARE_MAX,
-            "more spare chunks than allowed"
-        );
+        assert!(self.free.len() <= FREE_MAX, "more free chunks than allowed");
         assert!(
             self.chunks.back().is_none_or(Option::is_some),
             "the last chunk is absent"
@@ -221,9 +218,9 @@ impl ChunkStore {
     pub(super) fn memory(&self) -> usize {
         heap_bytes([
             (self.held, CHUNK_BYTES),
-            (self.spare.len(), CHUNK_BYTES),
+            (self.free.len(), CHUNK_BYTES),
             (self.chunks.capacity(), size_of::<Option<Chunk>>()),
-            (self.spare.capacity(), size_of::<Chunk>()),
+            (self.free.capacity(), size_of::<Chunk>()),
         ])
     }
 }
@@ -233,7 +230,7 @@ impl fmt::Debug for ChunkStore {
         f.debug_struct("ChunkStore")
             .field("base", &self.base)
             .field("held", &self.held)
-            .field("spare", &self.spare.len())
+            .field("free", &self.free.len())
             .finish_non_exhaustive()
     }
 }

@@ -200,7 +200,7 @@ impl Receiver {
         self.shut_at.is_some_and(|at| self.read_offset() >= at)
     }
 
-    /// Frees spare memory.
+    /// Frees unused memory.
     pub(crate) fn shrink(&mut self) {
         self.buffer.shrink();
     }

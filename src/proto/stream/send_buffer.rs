@@ -417,7 +417,7 @@ impl SendBuffer {
         }
     }
 
-    /// Frees spare memory once all data is acknowledged. The ring buffer is kept if bursts of
+    /// Frees unused memory once all data is acknowledged. The ring buffer is kept if bursts of
     /// writes follow each other closely.
     #[inline(always)]
     fn on_all_acked(&mut self) {

@@ -226,7 +226,7 @@ impl Sender {
         }
     }
 
-    /// Frees spare memory.
+    /// Frees unused memory.
     pub(crate) fn shrink(&mut self) {
         self.buffer.shrink();
     }

@@ -189,8 +189,8 @@ impl<'b> PacketBuilder<'b> {
         // If the first range was too long to encode in full, omit the lower ranges, because each
         // gap is measured from the start of the range above it.
         if ranges.size_hint().1 != Some(0) && is_whole {
-            let spare = self.room().saturating_sub(ecn_len + reserve);
-            let count = encode_ranges(&mut self.buffer[self.len..][..spare], *top.start(), ranges);
+            let room = self.room().saturating_sub(ecn_len + reserve);
+            let count = encode_ranges(&mut self.buffer[self.len..][..room], *top.start(), ranges);
             self.extend_header(usize::from(count) * RANGE_LEN);
             self.buffer[block_at + 6] = count;
         }

@@ -84,12 +84,10 @@ impl Options<'_> {
     pub const TCP: u32 = 8;
     /// The FEATURES bit for the ACKs of steady transfers, which are requested and have a timestamp.
     pub(crate) const STEADY: u32 = 16;
-    /// The FEATURES bit for a sender that acknowledges the fragments of a TLS handshake.
-    pub(crate) const FRAGMENT_STATUS: u32 = 32;
-    /// The FEATURES bit for repair packets with the sliding code.
-    pub(crate) const SLIDING: u32 = 64;
-    /// The FEATURES bit for repair packets with the sparse code.
-    pub(crate) const SPARSE: u32 = 128;
+    /// The FEATURES bit that goes with `SECURE`. Only a peer of 0.4.0 reads it.
+    const WITH_SECURE: u32 = 32;
+    /// The FEATURES bits that go with `REPAIR`. Only a peer of 0.4.0 reads them.
+    const WITH_REPAIR: u32 = 64 | 128;
     /// The FEATURES bit for a server that is one of several behind a balancer.
     pub const POOL: u32 = 256;
     /// The FEATURES bit for a sender whose DGRAM_MAX is below 256, but names no role.
@@ -112,8 +110,8 @@ impl Options<'_> {
         let bit = |is_on: bool, bit: u32| if is_on { bit } else { 0 };
         Self::ECN_FEEDBACK
             | Self::STEADY
-            | bit(is_secure, Self::SECURE | Self::FRAGMENT_STATUS)
-            | bit(has_fec, Self::REPAIR | Self::SLIDING | Self::SPARSE)
+            | bit(is_secure, Self::SECURE | Self::WITH_SECURE)
+            | bit(has_fec, Self::REPAIR | Self::WITH_REPAIR)
             | bit(has_tcp, Self::TCP)
     }
 }

@@ -113,10 +113,7 @@ impl Identifier {
         let identity = self.gate.durable_identity(activity).await?;
         let request = self.header.request(&(IDENTITY_VERSION, identity));
         let request = request.map_err(|error| error.to_string())?;
-        let options = CallOptions {
-            timeout: Some(timeout),
-            ..CallOptions::default()
-        };
+        let options = CallOptions::default().with_timeout(timeout);
         let response = client.call_with(IDENTIFY, request, &options).await;
         let response = response.map_err(|error| error.to_string())?;
         let response = decode_response::<Option<IdentityRecord>>(response)

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use super::BasicTypes;
 use crate::net::RaftNet;
 use crate::timing::elections::quiet_for;
-use crate::timing::lease::lease_of;
+use crate::timing::leader_lease::lease_of;
 use crate::types::RaftOf;
 
 /// Keeps `is_partitioned` up to date until Raft stops, and then sets it to true permanently.

@@ -26,7 +26,6 @@ use crate::admission::identify::{ConnectError, Identifier};
 use crate::admission::keys::NodeKeys;
 use crate::net::dialer::{Dialer, Port};
 use crate::net::settings::Program;
-use crate::wire::check_release;
 
 /// The limit on concurrent handshakes with an unresponsive peer.
 const HANDSHAKES_MAX: usize = 8;
@@ -77,7 +76,6 @@ impl Target {
         let client = RpcClient::over(stream, hello, self.config).await;
         let client = client.map_err(|error| error.to_string())?;
         self.keys.check(&client.peer().node, client.peer_key())?;
-        check_release(&client.peer())?;
         match difference(&self.hello, &client.peer()) {
             Some(why) => Err(why),
             None => Ok(client),

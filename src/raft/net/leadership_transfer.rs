@@ -16,7 +16,7 @@ use super::peer::{Class, Peer};
 use super::votes::Retried;
 use super::{RaftNet, Shared};
 use crate::monitor::Monitor;
-use crate::timing::lease::replaced_lease;
+use crate::timing::leader_lease::replaced_lease;
 use crate::types::{NetTypes, NodeAddr, RaftOf};
 use crate::wire::CAMPAIGN;
 

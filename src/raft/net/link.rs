@@ -98,10 +98,7 @@ impl Link {
     /// # Cancel safety
     /// As [`RpcClient::call`].
     pub async fn call(self, method: u16, body: Bytes) -> Result<Bytes, RpcError> {
-        let options = CallOptions {
-            timeout: Some(CALL_TIMEOUT),
-            ..CallOptions::default()
-        };
+        let options = CallOptions::default().with_timeout(CALL_TIMEOUT);
         let (peer, class, client) = (&self.peer, self.class, &self.client);
         let call = client.call_with(method, body, &options);
         let Some(result) = peer.while_alive(class, client, self.silence, call).await else {

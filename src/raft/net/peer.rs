@@ -182,10 +182,7 @@ impl Peer {
         timeout: Duration,
     ) -> Called<T> {
         let called = self.clock.now();
-        let options = CallOptions {
-            timeout: Some(timeout),
-            ..CallOptions::default()
-        };
+        let options = CallOptions::default().with_timeout(timeout);
         let result = client.call_with(method, body, &options).await;
         let body = result.map_err(|error| {
             let heard = was_heard(client, self.clock.now() - called);
@@ -205,10 +202,7 @@ impl Peer {
     ) -> Called<T> {
         let opened = self.connection(Class::Control).client(silence).await;
         let (client, number) = opened.map_err(|failure| (failure, None))?;
-        let options = CallOptions {
-            timeout: Some(RESPONSE_TIMEOUT.max(silence)),
-            ..CallOptions::default()
-        };
+        let options = CallOptions::default().with_timeout(RESPONSE_TIMEOUT.max(silence));
         let called = self.clock.now();
         let call = client.call_with(method, body, &options);
         let result = self

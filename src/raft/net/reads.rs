@@ -17,7 +17,7 @@ use openraft::{LinearizerOption, LogIdOptionExt, Raft};
 use tokio::sync::oneshot;
 
 use crate::monitor::Monitor;
-use crate::timing::lease::lease_of;
+use crate::timing::leader_lease::lease_of;
 use crate::types::StandardTypes;
 
 /// An error from a linearizable read: this node is not the leader, no quorum responds, or its Raft

@@ -11,10 +11,7 @@ use crate::wire::SCHEMA;
 
 /// Returns the peer's schema.
 pub(super) async fn ask(client: &RpcClient, timeout: Duration) -> Result<Schema, String> {
-    let options = CallOptions {
-        timeout: Some(timeout),
-        ..CallOptions::default()
-    };
+    let options = CallOptions::default().with_timeout(timeout);
     let response = client.call_with(SCHEMA, Bytes::new(), &options).await;
     Schema::decode(&response.map_err(|error| error.to_string())?)
 }

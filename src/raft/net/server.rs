@@ -32,13 +32,13 @@ use crate::net::settings::Settings;
 use crate::net::{Shared, until_set};
 use crate::timing::elections::handle_pre_vote;
 use crate::timing::latency::{HUNG_AFTER, Latency, Source};
-use crate::timing::lease::handle_vote;
+use crate::timing::leader_lease::handle_vote;
 use crate::types::{NetTypes, RaftOf};
 use crate::wire::has_inconsistent_entries;
 use crate::wire::{
     APPEND, APPEND_AHEAD, AppendResponse, Ballot, CAMPAIGN, Fault, FaultKind, Header, IDENTIFY,
-    PRE_VOTE, RELEASED_VOTE, REMOVAL, RESERVE, SCHEMA, SNAPSHOT, TIME_SYNC, VOTE, check_release,
-    encode_response, wire_version,
+    PRE_VOTE, RELEASED_VOTE, REMOVAL, RESERVE, SCHEMA, SNAPSHOT, TIME_SYNC, VOTE, encode_response,
+    wire_version,
 };
 
 /// The limit on concurrent requests larger than 64 KiB.
@@ -124,7 +124,7 @@ impl<C: NetTypes> RaftService<C> {
     }
 
     /// Removes the header from a request, and returns the group that it names.
-    fn group(&self, peer: &Hello, body: &mut Bytes) -> Result<Arc<Group<C>>, Fault> {
+    fn group(&self, body: &mut Bytes) -> Result<Arc<Group<C>>, Fault> {
         let short = || {
             Fault::new(
                 FaultKind::Malformed,
@@ -132,7 +132,6 @@ impl<C: NetTypes> RaftService<C> {
             )
         };
         let header = Header::split(body).ok_or_else(short)?;
-        check_release(peer).map_err(|why| Fault::new(FaultKind::WireVersion, why))?;
         let wire = wire_version::<C::LeaderId>();
         if header.wire != wire {
             let text = format!("message version {:#x}, expected {wire:#x}", header.wire);
@@ -154,7 +153,7 @@ impl<C: NetTypes> RaftService<C> {
         peer: &Hello,
         mut body: Bytes,
     ) -> Result<(Arc<Group<C>>, T), Fault> {
-        let group = self.group(peer, &mut body)?;
+        let group = self.group(&mut body)?;
         group.check_admitted(peer)?;
         let request =
             decode_accepted(&body).map_err(|error| Fault::new(FaultKind::Malformed, error))?;
@@ -282,7 +281,7 @@ impl<C: NetTypes> RaftService<C> {
         peer: &Hello,
         mut body: Bytes,
     ) -> Result<Option<IdentityRecord>, Fault> {
-        match self.group(peer, &mut body)?.identifier() {
+        match self.group(&mut body)?.identifier() {
             Some(identifier) => identifier.handle_request(peer, &body).await.map(Some),
             None => Ok(None),
         }
@@ -312,8 +311,8 @@ impl<C: NetTypes> RaftService<C> {
 
     /// Returns how many milliseconds a sync takes, if this node could help to elect a leader. The
     /// sender need not be admitted, because that would need its disk.
-    async fn time_sync(&self, peer: &Hello, mut body: Bytes) -> Result<u32, Fault> {
-        let group = self.group(peer, &mut body)?;
+    async fn time_sync(&self, mut body: Bytes) -> Result<u32, Fault> {
+        let group = self.group(&mut body)?;
         group.check_may_vote()?;
         if !group.raft.is_initialized().await.map_err(fatal)? {
             return Err(Fault::new(FaultKind::Fatal, "this node does not take part"));
@@ -373,7 +372,7 @@ impl<C: NetTypes> RaftService<C> {
             RESERVE => encode_response(&self.reserve(peer, self.read_body(body).await?)),
             REMOVAL => encode_response(&self.removal(peer, self.read_body(body).await?).await),
             CAMPAIGN => encode_response(&self.campaign(peer, self.read_body(body).await?).await),
-            TIME_SYNC => encode_response(&self.time_sync(peer, self.read_body(body).await?).await),
+            TIME_SYNC => encode_response(&self.time_sync(self.read_body(body).await?).await),
             SNAPSHOT => encode_response(&self.receive(peer, body).await),
             SCHEMA => self.settings.program.as_ref().ok_or_else(unknown)?.schema(),
             _ => return Err(unknown()),

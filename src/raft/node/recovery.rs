@@ -156,11 +156,9 @@ impl Restorable for Node<'_> {
                 wire: WIRE_VERSION,
                 ..Hello::default()
             };
-            let config = ClientConfig {
-                hello_timeout: PROBE_TIMEOUT,
-                call_timeout: Some(PROBE_TIMEOUT),
-                ..ClientConfig::default()
-            };
+            let config = ClientConfig::default()
+                .with_hello_timeout(PROBE_TIMEOUT)
+                .with_call_timeout(Some(PROBE_TIMEOUT));
             let asking = async {
                 let client = RpcClient::over(stream, hello, config).await?;
                 Ok(Postcard.decode(&client.call(STATUS, Bytes::new()).await?)?)

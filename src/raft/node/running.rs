@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use aqueduct_net::WeakListener;
 use aqueduct_net::tokio::Endpoint;
-use aqueduct_rpc::msg::ServerConfig;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -118,10 +117,7 @@ impl Running {
         let leading = Arc::new(Leading::new(local, store, program, config.timeout));
         tasks.spawn(audit::run(leading.clone()));
         tasks.spawn(leading.clone().upgrade_cluster());
-        let limits = ServerConfig {
-            threads: HANDLERS_MAX,
-            ..net.server_config()
-        };
+        let limits = net.server_config().with_threads(HANDLERS_MAX);
         let service = NodeService::new(leading.clone());
         let weak_listener = listener.downgrade();
         let server = leading.local.serve(listener, limits, service);

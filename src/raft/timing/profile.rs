@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft::{Config, ConfigError};
 
-use crate::timing::lease;
+use crate::timing::leader_lease;
 
 /// The lower bound for a heartbeat interval derived from measurements. Below it, scheduling delays
 /// look like failures.
@@ -129,7 +129,8 @@ impl RaftProfile {
     /// As [`RaftProfile::config`].
     pub fn growing_config(&self, cluster_name: &str) -> Result<Config, ConfigError> {
         let mut config = self.config(cluster_name)?;
-        config.election_timeout_max = millis(self.election_max.saturating_add(lease::UNUSED));
+        config.election_timeout_max =
+            millis(self.election_max.saturating_add(leader_lease::UNUSED));
         config.enable_elect = false;
         Ok(config)
     }

@@ -9,11 +9,13 @@ use super::error::RpcError;
 use super::ext::{Ext, IdemKey};
 use super::hello::Hello;
 use super::session::{Role, Session};
+use super::setters::setters;
 use super::stamping::Stamping;
 use crate::detect::{Deadline, Pinger};
 
 /// Settings for an RPC client.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ClientConfig {
     /// How long to wait for the peer's HELLO. Default 10 s.
     pub hello_timeout: Duration,
@@ -21,8 +23,7 @@ pub struct ClientConfig {
     /// [`CallOptions::timeout`].
     pub call_timeout: Option<Duration>,
     /// The largest response that is read into memory, in bytes. Default 16 MiB.
-    #[doc(alias("response_max", "max_response_size"))]
-    pub answer_max: usize,
+    pub response_max: usize,
     /// Detects a dead server. By default it pings after 3 s of silence and disconnects after 10 s.
     pub pings: Option<Pinger<Deadline>>,
     /// A logical clock to attach to every message. Default: none.
@@ -34,7 +35,7 @@ impl Default for ClientConfig {
         ClientConfig {
             hello_timeout: Duration::from_secs(10),
             call_timeout: Some(Duration::from_secs(30)),
-            answer_max: 16 << 20,
+            response_max: 16 << 20,
             pings: Some(pings(3, 10)),
             clock: None,
         }
@@ -60,12 +61,12 @@ pub(super) fn check_hello(hello: &Hello) -> Result<(), RpcError> {
 }
 
 impl ClientConfig {
-    /// Sets [`answer_max`](ClientConfig::answer_max), the largest response that is read into
-    /// memory, in bytes.
-    #[must_use]
-    pub fn with_response_max(mut self, bytes: usize) -> Self {
-        self.answer_max = bytes;
-        self
+    setters! {
+        with_hello_timeout(hello_timeout: Duration);
+        with_call_timeout(call_timeout: Option<Duration>);
+        with_response_max(response_max: usize);
+        with_pings(pings: Option<Pinger<Deadline>>);
+        with_clock(clock: Arc<dyn Stamping>) => Some;
     }
 
     /// Creates the session for a connection that starts at `now`.
@@ -84,6 +85,7 @@ impl ClientConfig {
 
 /// Options for one call.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct CallOptions {
     /// The response timeout, which overrides the client's configured one.
     pub timeout: Option<Duration>,
@@ -96,6 +98,13 @@ pub struct CallOptions {
 }
 
 impl CallOptions {
+    setters! {
+        with_timeout(timeout: Duration) => Some;
+        with_idem(idem: IdemKey) => Some;
+        with_trace(trace: [u8; 16]) => Some;
+        with_group(group: u64) => Some;
+    }
+
     pub(super) fn ext(&self) -> Ext {
         Ext {
             idem: self.idem,

@@ -20,6 +20,7 @@ use super::backoff::Backoff;
 use super::client_config::ClientConfig;
 use super::error::RpcError;
 use super::session::CALLS_MAX;
+use super::setters::setters;
 
 /// How often waiting callers poll for a usable connection. They must poll because they are not
 /// woken when a call finishes.
@@ -39,8 +40,12 @@ const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// This bounds the cost of a server that keeps sending GOAWAY and never responds.
 const DRAINING_MAX: usize = 64;
 
+/// How long a call without a deadline waits for a connection by default.
+const DEFAULT_WAIT: Duration = Duration::from_secs(10);
+
 /// Settings for a connection pool.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct PoolConfig {
     /// The settings of each connection.
     pub client: ClientConfig,
@@ -50,22 +55,21 @@ pub struct PoolConfig {
     pub connections: usize,
     /// How long a call waits for a connection, within the call's own timeout. With zero, it waits
     /// for one connection attempt. An attempt may run for at least 3 s even if its caller stops
-    /// waiting, so that later callers can use it. Default [`PoolConfig::AUTO_WAIT`].
-    pub wait: Duration,
+    /// waiting, so that later callers can use it. With the default, `None`, a call
+    /// waits until its deadline, or for 10 s if it has none.
+    pub wait: Option<Duration>,
     /// The maximum number of callers per traffic [`Class`] that may wait for a connection. Further
     /// callers get [`RpcError::Overloaded`]. Default 1,024.
     pub waiting: usize,
     /// The maximum number of retries of a call that was not executed or has an idempotency key,
-    /// within its timeout. Default [`PoolConfig::AUTO_RETRIES`].
-    #[doc(alias("retries_max", "max_retries"))]
-    pub repeats: u32,
-    /// The first delay before reconnecting or retrying. It doubles up to `pause_max`, with ±20%
+    /// within its timeout. With the default, `None`, a call is retried until its deadline, or 3 times
+    /// if it has none.
+    pub retries_max: Option<u32>,
+    /// The first delay before reconnecting or retrying. It doubles up to `backoff_max`, with ±20%
     /// jitter. Default 50 ms.
-    #[doc(alias("backoff_min"))]
-    pub pause_min: Duration,
+    pub backoff_min: Duration,
     /// The maximum delay before reconnecting or retrying. Default 1 s.
-    #[doc(alias("backoff_max"))]
-    pub pause_max: Duration,
+    pub backoff_max: Duration,
     /// How long a connection may carry no calls before it is closed, or `None` for no limit.
     /// Default 5 min.
     pub idle_timeout: Option<Duration>,
@@ -77,36 +81,32 @@ impl Default for PoolConfig {
             client: ClientConfig::default(),
             per_class: 1,
             connections: 64,
-            wait: PoolConfig::AUTO_WAIT,
+            wait: None,
             waiting: 1_024,
-            repeats: PoolConfig::AUTO_RETRIES,
-            pause_min: Duration::from_millis(50),
-            pause_max: Duration::from_secs(1),
+            retries_max: None,
+            backoff_min: Duration::from_millis(50),
+            backoff_max: Duration::from_secs(1),
             idle_timeout: Some(Duration::from_secs(300)),
         }
     }
 }
 
 impl PoolConfig {
-    /// The special value of [`wait`](PoolConfig::wait) that waits until the call's deadline, or for
-    /// 10 s if there is none. Its extra nanosecond distinguishes it from an explicit 10 s.
-    pub const AUTO_WAIT: Duration = Duration::new(10, 1);
-    /// The value of [`repeats`](PoolConfig::repeats) that retries until the call's deadline, or 3
-    /// times if there is none.
-    pub const AUTO_RETRIES: u32 = u32::MAX - 1;
-
-    /// Sets [`repeats`](PoolConfig::repeats), the maximum number of retries of a call.
-    #[must_use]
-    pub fn with_retries_max(mut self, retries: u32) -> Self {
-        self.repeats = retries;
-        self
+    setters! {
+        with_client(client: ClientConfig);
+        with_per_class(per_class: usize);
+        with_connections(connections: usize);
+        with_wait(wait: Duration) => Some;
+        with_waiting(waiting: usize);
+        with_retries_max(retries_max: u32) => Some;
+        with_idle_timeout(idle_timeout: Option<Duration>);
     }
 
-    /// Sets [`pause_min`](PoolConfig::pause_min) and [`pause_max`](PoolConfig::pause_max), the
+    /// Sets [`backoff_min`](PoolConfig::backoff_min) and [`backoff_max`](PoolConfig::backoff_max), the
     /// first and the longest delay before reconnecting or retrying.
     #[must_use]
     pub fn with_backoff(mut self, min: Duration, max: Duration) -> Self {
-        (self.pause_min, self.pause_max) = (min, max);
+        (self.backoff_min, self.backoff_max) = (min, max);
         self
     }
 
@@ -114,10 +114,9 @@ impl PoolConfig {
     /// timeout, which is capped at the time that a caller waits. The cap is at least
     /// [`ATTEMPT_TIMEOUT_MIN`], so that the attempt can still succeed for later callers.
     pub(super) fn attempt_timeout(&self, own: Duration) -> Duration {
-        if self.wait.is_zero() {
-            own
-        } else {
-            own.min(self.wait.max(ATTEMPT_TIMEOUT_MIN))
+        match self.wait.unwrap_or(DEFAULT_WAIT) {
+            Duration::ZERO => own,
+            wait => own.min(wait.max(ATTEMPT_TIMEOUT_MIN)),
         }
     }
 
@@ -134,10 +133,10 @@ impl PoolConfig {
             client,
             per_class,
             connections: usize::MAX,
-            wait: Duration::ZERO,
-            repeats: 0,
-            pause_min: Duration::ZERO,
-            pause_max: Duration::ZERO,
+            wait: Some(Duration::ZERO),
+            retries_max: Some(0),
+            backoff_min: Duration::ZERO,
+            backoff_max: Duration::ZERO,
             idle_timeout: None,
             ..PoolConfig::default()
         }
@@ -146,6 +145,7 @@ impl PoolConfig {
 
 /// The status of a pool's connections for one traffic [`Class`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
 pub struct PoolState {
     /// Connections that are ready for calls.
     pub open: usize,
@@ -156,8 +156,7 @@ pub struct PoolState {
     /// Callers waiting for a connection.
     pub waiting: usize,
     /// The remaining backoff before the next connection attempt.
-    #[doc(alias("backoff"))]
-    pub pause: Option<Duration>,
+    pub backoff: Option<Duration>,
     /// The error of the last connection attempt. It is cleared when an attempt succeeds.
     pub last_error: Option<RpcError>,
 }
@@ -239,8 +238,8 @@ impl<C: PooledClient> PoolCore<C> {
 
     fn group(&mut self, class: Class) -> &mut Group<C> {
         let PoolConfig {
-            pause_min,
-            pause_max,
+            backoff_min,
+            backoff_max,
             ..
         } = self.config;
         let seed = self.seed ^ u64::from(class.0);
@@ -249,7 +248,7 @@ impl<C: PooledClient> PoolCore<C> {
             connecting: 0,
             began: Time::ZERO,
             waiting: 0,
-            backoff: Backoff::new(pause_min, pause_max, seed),
+            backoff: Backoff::new(backoff_min, backoff_max, seed),
             retry_at: Time::ZERO,
             last_error: None,
             failures: 0,
@@ -261,7 +260,7 @@ impl<C: PooledClient> PoolCore<C> {
         self.sweep(now);
         let per_class = self.config.per_class.max(1);
         let may_open = self.make_room(class);
-        let may_wait = !self.config.wait.is_zero();
+        let may_wait = self.config.wait != Some(Duration::ZERO);
         let group = self.group(class);
         let is_full = group.connections.len() + group.connecting >= per_class;
         let is_backing_off = now < group.retry_at;
@@ -345,14 +344,11 @@ impl<C: PooledClient> PoolCore<C> {
 
     /// Returns until when a caller may wait for a connection, given the call's deadline `end`.
     pub(super) fn wait_deadline(&self, now: Time, end: Time) -> Time {
-        let wait = self.config.wait;
-        if wait.is_zero() {
+        match self.config.wait {
             // The caller waits for the result of one connection attempt.
-            end
-        } else if wait == PoolConfig::AUTO_WAIT && end < Time::MAX {
-            end
-        } else {
-            end.min(now + wait)
+            Some(Duration::ZERO) => end,
+            None if end < Time::MAX => end,
+            wait => end.min(now + wait.unwrap_or(DEFAULT_WAIT)),
         }
     }
 
@@ -375,7 +371,7 @@ impl<C: PooledClient> PoolCore<C> {
         {
             return None;
         }
-        let may_wait = !self.config.wait.is_zero();
+        let may_wait = self.config.wait != Some(Duration::ZERO);
         let has_failed = self.group(class).failures > failures;
         let error = if is_overloaded {
             RpcError::Overloaded
@@ -411,10 +407,10 @@ impl<C: PooledClient> PoolCore<C> {
     pub(super) fn sweep(&mut self, now: Time) -> Option<Time> {
         let PoolConfig {
             idle_timeout,
-            pause_max,
+            backoff_max,
             ..
         } = self.config;
-        let stable_after = pause_max.max(STABLE_AFTER);
+        let stable_after = backoff_max.max(STABLE_AFTER);
         let (mut next, mut ended): (Option<Time>, _) = (None, std::mem::take(&mut self.draining));
         for group in self.classes.values_mut() {
             let mut early = None;
@@ -478,7 +474,7 @@ impl<C: PooledClient> PoolCore<C> {
                 .map(|connection| connection.client.calls())
                 .sum(),
             waiting: group.waiting,
-            pause: (now < group.retry_at).then(|| group.retry_at - now),
+            backoff: (now < group.retry_at).then(|| group.retry_at - now),
             last_error: group.last_error.clone(),
         }
     }

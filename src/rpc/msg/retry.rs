@@ -36,10 +36,8 @@ impl Retry {
     pub(super) fn new(now: Time, config: &PoolConfig, options: &CallOptions, seed: u64) -> Self {
         let timeout = options.timeout.or(config.client.call_timeout);
         let deadline = timeout.map_or(Time::MAX, |timeout| now + timeout);
-        let retries_max = match config.repeats {
-            PoolConfig::AUTO_RETRIES => (deadline == Time::MAX).then_some(FAST_RETRIES),
-            repeats => Some(repeats),
-        };
+        let default = (deadline == Time::MAX).then_some(FAST_RETRIES);
+        let retries_max = config.retries_max.or(default);
         Retry {
             options: CallOptions {
                 timeout,
@@ -48,7 +46,7 @@ impl Retry {
             deadline,
             retries_max,
             retries: 0,
-            backoff: Backoff::new(config.pause_min, config.pause_max, seed),
+            backoff: Backoff::new(config.backoff_min, config.backoff_max, seed),
             attempt_start: now,
             maybe_executed: false,
             slot: None,

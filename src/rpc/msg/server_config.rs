@@ -8,6 +8,7 @@ use aqueduct_proto::time::Time;
 use super::client_config::pings;
 use super::hello::Hello;
 use super::session::{Role, Session};
+use super::setters::setters;
 use super::stamping::Stamping;
 use crate::detect::{Deadline, Pinger};
 
@@ -34,6 +35,7 @@ use crate::detect::{Deadline, Pinger};
 /// [`ClientConfig`](super::ClientConfig), because the server cannot see a `tokio::time::timeout`
 /// around the call. It should be at least twice the handler's time, and eight RTTs.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ServerConfig {
     /// How long to wait for a client's HELLO. Default 10 s.
     pub hello_timeout: Duration,
@@ -73,6 +75,17 @@ impl Default for ServerConfig {
 }
 
 impl ServerConfig {
+    setters! {
+        with_hello_timeout(hello_timeout: Duration);
+        with_threads(threads: usize);
+        with_waiting(waiting: usize);
+        with_request_max(request_max: usize);
+        with_body_timeout(body_timeout: Duration);
+        with_connections(connections: usize);
+        with_pings(pings: Option<Pinger<Deadline>>);
+        with_clock(clock: Arc<dyn Stamping>) => Some;
+    }
+
     /// Creates the session for an accepted connection. If `refusal` is set, the session refuses the
     /// client with that reason.
     pub(super) fn session(&self, now: Time, hello: &Hello, refusal: Option<&str>) -> Session {

@@ -29,8 +29,8 @@ const COUNT_GROWTH: usize = 9;
 ///
 /// // All connections of a process share its clock.
 /// let clock = Arc::new(OwnClock::new("n1".to_owned()));
-/// let client = ClientConfig { clock: Some(clock.clone()), ..ClientConfig::default() };
-/// let server = ServerConfig { clock: Some(clock), ..ServerConfig::default() };
+/// let client = ClientConfig::default().with_clock(clock.clone());
+/// let server = ServerConfig::default().with_clock(clock);
 /// ```
 pub trait Stamping: Debug + Send + Sync {
     /// Adds a timestamp to an outgoing frame's extensions. The timestamp is omitted if it would

@@ -49,9 +49,6 @@ pub enum Failure {
         existing: u64,
         cause: Box<Failure>,
     },
-    /// The peer, whose role is given, has an earlier version of the protocol.
-    #[error("the {0} is too old; upgrade it")]
-    TooOld(&'static str),
     /// A directory or link could not be created, or a mode or time could not be set.
     #[error("cannot create or update {}: {source}", .path.display())]
     Update { path: PathBuf, source: io::Error },
@@ -144,7 +141,7 @@ impl Failure {
                 _ => 10,
             },
             Failure::StillBusy { .. } => 10,
-            Failure::Protocol(_) | Failure::TooOld(_) | Failure::OtherServer(_) => 11,
+            Failure::Protocol(_) | Failure::OtherServer(_) => 11,
             Failure::Interrupted => interrupt::EXIT_CODE,
         }
     }
@@ -191,7 +188,7 @@ impl Failure {
             }
             Failure::DiskFull { .. } => Problem::DiskFull,
             Failure::DigestMismatch { .. } => Problem::DigestMismatch,
-            Failure::Protocol(_) | Failure::TooOld(_) => Problem::Protocol,
+            Failure::Protocol(_) => Problem::Protocol,
             _ => Problem::Other,
         }
     }

@@ -255,9 +255,6 @@ impl<'s> Reader<'s> {
             Some(Frame::Hello { version: VERSION.. }) => {
                 self.shared.reply(&Frame::Hello { version: VERSION });
             }
-            Some(Frame::Hello { .. } | Frame::Directory { .. }) => {
-                return Err(Failure::TooOld("sender"));
-            }
             Some(frame) => return Err(Failure::unexpected(frame)),
             None => return Ok(()),
         }

@@ -93,10 +93,6 @@ impl<'s, 'q> Outgoing<'s, 'q> {
         });
         match reply {
             Ok(Frame::Hello { version: VERSION.. }) => Ok(()),
-            Ok(Frame::Failed {
-                problem: Problem::Protocol,
-                ..
-            }) => Err(Failure::TooOld("receiver")),
             Ok(frame) => Err(Failure::unexpected(frame)),
             error => self.take(error),
         }

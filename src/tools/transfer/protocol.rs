@@ -50,8 +50,6 @@
 //!
 //! A `Batch` asks whether the receiver has a run of a tree's entries, without naming them. The run
 //! starts after the previous batch, or with the top directory if that batch was in another tree.
-//!
-//! A sender that begins with `Directory` or with a frame of kind 1 is older than 0.2.0, and is refused.
 
 use std::io::{self, Read, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -423,7 +421,6 @@ impl Frame {
         let length = usize::try_from(u32::from_be_bytes(length))
             .map_err(|_| FrameError::Malformed("a frame is too long"))?;
         let allowed = match kind {
-            1 => 10..=9 + NAME_MAX,
             2 => 8 + DIGEST..=8 + DIGEST,
             3 | 11 | 14 => 8..=8,
             4 => 1..=DATA_MAX,
@@ -452,7 +449,6 @@ impl Frame {
     fn decode(kind: u8, body: &[u8]) -> Result<Frame, FrameError> {
         let mut fields = Fields(body);
         Ok(match kind {
-            1 => Frame::Hello { version: 1 },
             8 => Frame::Directory {
                 path: body.to_vec(),
             },

@@ -239,3 +239,34 @@ fn from_std_does_not_open_an_ipv6_only_port_to_ipv4() {
         }
     });
 }
+
+#[test]
+fn either_protocol_converts_polls_and_peeks() {
+    use std::future::poll_fn;
+    use tokio::io::{Interest, ReadBuf};
+
+    in_each_flavor(|| async {
+        let listener = dual::tokio::Listener::bind("127.0.0.1:0").await.unwrap();
+        let to = listener.local_addr().unwrap();
+        let ours = aqueduct::tokio::Stream::connect(to).await.unwrap();
+        let clients = [
+            dual::tokio::Stream::from_std(ours.into_std().unwrap()).unwrap(),
+            dual::tokio::Stream::from_std(TcpStream::connect(to).unwrap()).unwrap(),
+        ];
+        for client in &clients {
+            poll_fn(|cx| client.poll_write_ready(cx)).await.unwrap();
+            let written = client.try_io(Interest::WRITABLE, || client.try_write(b"x"));
+            assert_eq!((written.unwrap(), client.linger().unwrap()), (1, None));
+        }
+        for _ in &clients {
+            let (server, _) = listener.accept().await.unwrap();
+            poll_fn(|cx| server.poll_read_ready(cx)).await.unwrap();
+            let (mut peeked, mut read) = ([0], [0]);
+            poll_fn(|cx| server.poll_peek(cx, &mut ReadBuf::new(&mut peeked)))
+                .await
+                .unwrap();
+            server.into_std().unwrap().read_exact(&mut read).unwrap();
+            assert_eq!([&peeked, &read], [b"x"; 2]);
+        }
+    });
+}

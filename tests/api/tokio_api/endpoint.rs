@@ -91,3 +91,62 @@ fn address_can_be_rebound_while_a_stream_lives() {
         exchange(&mut old_server, &mut old_client).await;
     });
 }
+
+#[test]
+fn builder_makes_async_endpoints_with_its_settings() {
+    in_each_flavor(|| async {
+        let keepalive = Some(aqueduct::Keepalive::default());
+        let config = aqueduct::Config::new().with_keepalive(keepalive);
+        let builder = Endpoint::builder().config(config);
+        let here: Endpoint = builder.clone().bind("127.0.0.1:0").await.unwrap();
+        let there: Endpoint = builder
+            .build(UdpSocket::bind("127.0.0.1:0").unwrap())
+            .unwrap();
+        let listener = there.listen().unwrap();
+        let client = here.connect(there.local_addr().unwrap()).await.unwrap();
+        let (server, _) = listener.accept().await.unwrap();
+        assert_eq!(client.keepalive().unwrap(), keepalive);
+        assert_eq!(server.keepalive().unwrap(), keepalive);
+        client.set_keepalive(None).unwrap();
+        assert_eq!(client.keepalive().unwrap(), None);
+    });
+}
+
+/// A provided socket cannot have several shards, which shows whether the builder still has them.
+#[test]
+fn shards_survive_a_later_endpoint_config() {
+    let builder = Endpoint::builder()
+        .shards(2)
+        .endpoint_config(aqueduct::EndpointConfig::new());
+    let error = builder
+        .build(UdpSocket::bind("127.0.0.1:0").unwrap())
+        .unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidInput);
+}
+
+#[test]
+fn shared_buffers_pass_through_full_windows() {
+    in_each_flavor(|| async {
+        let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+        let client = Stream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (server, _) = listener.accept().await.unwrap();
+        let data = bytes::Bytes::from(aqueduct_testkit::wait::bytes(4, 3_000_000));
+        let mut rest = data.clone();
+        let writing = async move {
+            while !rest.is_empty() {
+                rest = rest.slice(client.write_bytes(rest.clone()).await.unwrap()..);
+            }
+        };
+        let mut received = Vec::<u8>::new();
+        let reading = async {
+            while let part @ [_, ..] = &server.read_bytes(50_000).await.unwrap()[..] {
+                assert!(part.len() <= 50_000);
+                received.extend(part);
+            }
+        };
+        tokio::join!(writing, reading);
+        assert!(data == received);
+    });
+}

@@ -75,14 +75,16 @@ fn call(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     assert!(echoed == data, "the streamed data differs");
 
     let idem = Some(Sequencer::new(7).next_key());
-    assert_eq!(call(KEY, &[], CallOptions { idem, ..plain() })?[..], [1]);
+    let mut keyed = plain();
+    keyed.idem = idem;
+    assert_eq!(call(KEY, &[], keyed)?[..], [1]);
 
     let refusal = call(99, &[], plain()).expect_err("the method does not exist");
     assert!(refusal.to_string().contains("no such method") && !refusal.maybe_executed());
 
-    let timeout = Some(Duration::from_secs(1));
-    let (mut request, response) =
-        client.call_streaming(HANG, &CallOptions { timeout, ..plain() })?;
+    let mut short = plain();
+    short.timeout = Some(Duration::from_secs(1));
+    let (mut request, response) = client.call_streaming(HANG, &short)?;
     request.send(vec![0].into())?;
     let late = response.read_whole(1).expect_err("it never returns");
     assert!(late.maybe_executed());

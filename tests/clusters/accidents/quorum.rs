@@ -1,4 +1,4 @@
-//! The operator of a Raft cluster, who follows OPERATIONS for the store and RAFT for a `RaftNode`.
+//! The operator of a Raft cluster, who follows OPERATIONS.
 
 use std::collections::BTreeSet;
 use std::marker::PhantomData;

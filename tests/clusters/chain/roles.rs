@@ -15,7 +15,7 @@ use aqueduct_chain::{Chain, ChainNode, NodeConfig, Store};
 use aqueduct_kv::internal::KvTypes;
 use aqueduct_kv::{Consistency, KvClient, KvNode};
 use aqueduct_raft::PeerIdentity;
-use aqueduct_raft::internal::{V2_FEATURE, WIRE_VERSION};
+use aqueduct_raft::internal::WIRE_VERSION;
 use aqueduct_secure::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use aqueduct_secure::rustls::server::WebPkiClientVerifier;
 use aqueduct_secure::rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -188,7 +188,6 @@ impl Keys {
             cluster: CLUSTER,
             node: PeerIdentity::of(CLUSTER, &2_u64).unwrap().node,
             wire,
-            features: V2_FEATURE,
             ..Hello::default()
         };
         let stream = Stream::connect_with(address, &self.config(role)).await;

@@ -282,7 +282,7 @@ fn watch_sees_every_event_once_in_order() {
 }
 
 /// Clients read and write a few keys at all nodes while the leader is stopped repeatedly. This also
-/// covers scenarios R5 and R18 in CONTRIBUTING.md.
+/// covers scenarios R5 and R18 in tests/README.md.
 #[test]
 fn k1_k8_histories_are_linearizable_across_failovers() {
     check_histories_across_failovers(Cluster::start());

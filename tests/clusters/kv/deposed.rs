@@ -148,10 +148,7 @@ async fn depose(cluster: &Cluster, random: &mut Random, learner: &str) -> Option
     cluster.cut_off(id);
     for (method, body) in draw_requests(random, lease, learner) {
         let direct = direct.clone();
-        let options = CallOptions {
-            timeout: Some(STEP_TIMEOUT),
-            ..CallOptions::default()
-        };
+        let options = CallOptions::default().with_timeout(STEP_TIMEOUT);
         waiters.spawn(async move { direct.call_with(method, body, &options).await });
         sleep(Duration::from_millis(random.next() % 15)).await;
     }

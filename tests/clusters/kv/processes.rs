@@ -187,7 +187,7 @@ fn r11_resumed_leader_process_serves_no_stale_read() {
 }
 
 /// The isolated leader serves eventual reads but no linearizable ones, while the other nodes
-/// continue. This also covers scenario K7 in CONTRIBUTING.md with real sockets.
+/// continue. This also covers scenario K7 in tests/README.md with real sockets.
 #[test]
 fn r7_partitioned_leader_is_replaced_without_data_loss() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {

@@ -13,8 +13,8 @@ use aqueduct_kv::{
     Request, Versioned,
 };
 use aqueduct_raft::RaftProfile;
+use aqueduct_raft::internal::WIRE_VERSION;
 use aqueduct_raft::internal::log_id;
-use aqueduct_raft::internal::{V2_FEATURE, WIRE_VERSION};
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{BasicNode, Entry, EntryPayload, Membership, Vote};
@@ -38,7 +38,6 @@ async fn serve_unless(is_stuck: fn(&[u8]) -> bool, script: fn(&CallCx, &[u8]) ->
         cluster: CLUSTER,
         node: Postcard.encode(&1_u64).unwrap(),
         wire: WIRE_VERSION,
-        features: V2_FEATURE,
         ..Hello::default()
     };
     let answer = move |cx: CallCx, body: Bytes| async move {

@@ -232,7 +232,7 @@ pub(crate) fn seeds(count: u64) -> Range<u64> {
     }
 }
 
-/// This also covers scenarios R3, R5, R16, R18 and K8 in CONTRIBUTING.md under random faults.
+/// This also covers scenarios R3, R5, R16, R18 and K8 in tests/README.md under random faults.
 #[test]
 fn r19_r20_random_faults_preserve_safety_and_liveness() {
     for seed in seeds(tier(2, SEEDS)) {

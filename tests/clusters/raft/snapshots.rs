@@ -10,7 +10,7 @@ use aqueduct::msg::{CallOptions, ClientConfig, ServerConfig, Status};
 use aqueduct::tokio::{Endpoint, Listener};
 use aqueduct_raft::RaftNet;
 use aqueduct_raft::internal::log_id;
-use aqueduct_raft::internal::{SNAPSHOT, V2_FEATURE, WIRE_VERSION};
+use aqueduct_raft::internal::{SNAPSHOT, WIRE_VERSION};
 use aqueduct_testkit::tier;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
@@ -262,7 +262,7 @@ fn r13_corrupt_or_truncated_snapshot_is_not_installed() {
         let mut hello = node.net.hello();
         (hello.node, hello.expect_node) = (identity(1).node, identity(2).node);
         // This client does not send IDENTIFY.
-        hello.features = V2_FEATURE;
+        hello.features = 0;
         let client = RpcClient::connect(node.addr, hello, ClientConfig::default());
         let client = client.await.unwrap();
         let data = b"not the JSON that the machine reads".repeat(5_000);

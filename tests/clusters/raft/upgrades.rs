@@ -5,12 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use aqueduct::msg::tokio::{CallCx, RpcClient, RpcServer};
-use aqueduct::msg::{ClientConfig, Hello, ServerConfig};
-use aqueduct::tokio::{Listener, Stream};
-use aqueduct_raft::internal::{VOTE, WIRE_VERSION};
-use aqueduct_raft::{NodeConfig, PeerIdentity, RaftNode, RequestError, StateMachine};
-use bytes::Bytes;
+use aqueduct_raft::{NodeConfig, RaftNode, RequestError, StateMachine};
 use tokio::sync::watch;
 
 use super::stored::tally::{Command, Query, Reply, Tally, first};
@@ -187,37 +182,5 @@ fn a_new_cluster_waits_for_all_members_and_begins_with_the_newest_version() {
         assert_eq!(nodes[1].submit(&Command::Add(-1)).await, Ok(Reply::Sum(-1)));
         assert_eq!(nodes[1].read(&Query::Additions).await, Ok(1));
         assert!(nodes[0].status().unwrap().waiting_for.is_empty());
-    });
-}
-
-/// Node 2 stands in for 0.2.0, whose HELLO has three features.
-#[test]
-fn a_member_of_too_old_a_release_is_named_on_both_sides() {
-    const ADVICE: &str = "upgrade the cluster to 0.3.0 first";
-    run(async {
-        let (parent, members) = (tempfile::tempdir().unwrap(), addresses(2));
-        let cluster = u128::from(crc32c::crc32c(first::Tally::NAME.as_bytes())) << 64;
-        let hello = Hello {
-            cluster,
-            node: PeerIdentity::of(cluster, &2_u64).unwrap().node,
-            wire: WIRE_VERSION,
-            features: 7,
-            ..Hello::default()
-        };
-        let listener = Listener::bind(&members[1].1).await.unwrap();
-        let echo = |_: CallCx, body: Bytes| std::future::ready(Ok(body));
-        let server = RpcServer::new(hello.clone(), ServerConfig::default(), echo);
-        tokio::spawn(async move { server.serve(&listener).await });
-
-        let node = RaftNode::<first::Tally>::start(config(1, &members, parent.path())).await;
-        let node = node.unwrap();
-        let problem = || node.status().unwrap().problems.remove(&2);
-        until(|| problem().is_some_and(|it| it.contains(ADVICE))).await;
-
-        let stream = Stream::connect(&members[0].1).await.unwrap();
-        let client = RpcClient::over(stream, hello, ClientConfig::default()).await;
-        let header = [&[0; 8][..], &WIRE_VERSION.to_be_bytes()].concat();
-        let response = client.unwrap().call(VOTE, header.into()).await.unwrap();
-        assert!(String::from_utf8_lossy(&response).contains(ADVICE));
     });
 }

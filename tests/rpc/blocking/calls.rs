@@ -1,4 +1,4 @@
-//! Tests of the blocking RPC API over real sockets (docs/RPC.md).
+//! Tests of the blocking RPC API over real sockets (docs/cluster/RPC.md).
 
 pub(super) mod service;
 
@@ -172,10 +172,7 @@ fn abandoned_call_cancels_its_handler() {
         let sent_and_late = RpcError::Deadline { maybe_executed };
         let mut timeout = Duration::from_secs(1);
         loop {
-            let options = CallOptions {
-                timeout: Some(timeout),
-                ..CallOptions::default()
-            };
+            let options = CallOptions::default().with_timeout(timeout);
             let late = client.call_with(WAIT, Bytes::new(), &options);
             let error = late.expect_err("the call times out");
             if error.maybe_executed() {
@@ -274,10 +271,7 @@ fn wrong_node_cluster_or_version_is_rejected() {
 #[test]
 fn client_that_sends_no_hello_is_disconnected() {
     each_ip(|addr| {
-        let config = ServerConfig {
-            hello_timeout: Duration::from_millis(50),
-            ..ServerConfig::default()
-        };
+        let config = ServerConfig::default().with_hello_timeout(Duration::from_millis(50));
         let server = RpcServer::new(Hello::default(), config, |_: &CallCx, body: Bytes| Ok(body));
         let listener = Listener::bind(addr).expect("a free port");
         let mut silent =
@@ -329,11 +323,9 @@ fn go_away_finishes_running_calls_and_rejects_new_ones() {
 #[test]
 fn stalled_body_releases_the_handler_thread() {
     each_ip(|addr| {
-        let config = ServerConfig {
-            threads: 1,
-            body_timeout: Duration::from_millis(50),
-            ..ServerConfig::default()
-        };
+        let config = ServerConfig::default()
+            .with_threads(1)
+            .with_body_timeout(Duration::from_millis(50));
         let server = Arc::new(RpcServer::with_service(
             Hello::default(),
             config,
@@ -378,10 +370,7 @@ impl Service for StreamingService {
 #[test]
 fn connection_over_the_limit_is_closed() {
     each_ip(|addr| {
-        let config = ServerConfig {
-            connections: 1,
-            ..ServerConfig::default()
-        };
+        let config = ServerConfig::default().with_connections(1);
         let echo = |_: &CallCx, body: Bytes| Ok(body);
         let server = Arc::new(RpcServer::new(Hello::default(), config, echo));
         let addr = serve(addr, &server);
@@ -398,10 +387,7 @@ fn connection_over_the_limit_is_closed() {
 #[test]
 fn oversized_requests_and_responses_are_rejected() {
     each_ip(|addr| {
-        let config = ServerConfig {
-            request_max: 100_000,
-            ..ServerConfig::default()
-        };
+        let config = ServerConfig::default().with_request_max(100_000);
         let echo = |_: &CallCx, body: Bytes| Ok([body.clone(), body].concat().into());
         let server = Arc::new(RpcServer::new(Hello::default(), config, echo));
         let addr = serve(addr, &server);

@@ -83,10 +83,7 @@ impl Host {
 }
 
 fn one_thread() -> ServerConfig {
-    ServerConfig {
-        threads: 1,
-        ..ServerConfig::default()
-    }
+    ServerConfig::default().with_threads(1)
 }
 
 #[test]
@@ -116,10 +113,7 @@ fn panics_kill_neither_worker_nor_connection() {
 #[test]
 fn one_client_cannot_occupy_all_threads() {
     each_ip(|addr| {
-        let config = ServerConfig {
-            threads: 4,
-            ..ServerConfig::default()
-        };
+        let config = ServerConfig::default().with_threads(4);
         let host = Host::new(addr, config);
         let greedy = host.client().expect("open");
         for _ in 0..100 {
@@ -135,10 +129,7 @@ fn one_client_cannot_occupy_all_threads() {
 #[test]
 fn client_that_never_reads_is_disconnected() {
     each_ip(|addr| {
-        let config = ServerConfig {
-            body_timeout: Duration::from_millis(50),
-            ..ServerConfig::default()
-        };
+        let config = ServerConfig::default().with_body_timeout(Duration::from_millis(50));
         let host = Host::new(addr, config);
         let mut stream = host.stream();
         let mut session = Session::new(Role::Connector, Hello::default());
@@ -321,10 +312,7 @@ fn call_timeout_includes_the_connect_time() {
         ),
         Pool::with(hangs(released), hello, PoolConfig::default()),
     ];
-    let options = CallOptions {
-        timeout: Some(Duration::from_millis(20)),
-        ..CallOptions::default()
-    };
+    let options = CallOptions::default().with_timeout(Duration::from_millis(20));
     for pool in &pools {
         let call = pool.call(Class::NORMAL, 1, Bytes::new(), &options);
         assert!(

@@ -48,12 +48,9 @@ fn serve(addr: SocketAddr, name: &'static str) -> (SocketAddr, Arc<RpcServer>) {
 }
 
 fn short_backoff() -> PoolConfig {
-    PoolConfig {
-        pause_min: Duration::from_millis(2),
-        pause_max: Duration::from_millis(10),
-        wait: Duration::from_secs(30),
-        ..PoolConfig::default()
-    }
+    PoolConfig::default()
+        .with_backoff(Duration::from_millis(2), Duration::from_millis(10))
+        .with_wait(Duration::from_secs(30))
 }
 
 fn call(pool: &Pool) -> Result<Bytes, RpcError> {
@@ -98,10 +95,7 @@ fn pool_connects_when_server_starts_late_or_changes_address() {
 #[test]
 fn pool_enforces_timeouts_and_peer_identity() {
     each_ip(|addr| {
-        let config = PoolConfig {
-            wait: Duration::from_millis(50),
-            ..short_backoff()
-        };
+        let config = short_backoff().with_wait(Duration::from_millis(50));
         let (stream, hello) = (Config::default(), Hello::default());
         let pool = Pool::to(Registry::default(), stream.clone(), hello.clone(), config);
         let error = call(&pool).expect_err("no server");
@@ -119,10 +113,7 @@ fn pool_enforces_timeouts_and_peer_identity() {
 
         // `sweep` closes a connection that has exceeded the idle timeout.
         let idle_timeout = Some(Duration::from_millis(20));
-        let config = PoolConfig {
-            idle_timeout,
-            ..short_backoff()
-        };
+        let config = short_backoff().with_idle_timeout(idle_timeout);
         let pool = Pool::to(there, stream, hello, config);
         assert_eq!(call(&pool).expect("a response"), "there");
         eventually("the idle connection is closed", || {

@@ -1,4 +1,4 @@
-//! RPC over simulated networks (docs/RPC.md): small calls are not delayed by bulk calls, and
+//! RPC over simulated networks (docs/cluster/RPC.md): small calls are not delayed by bulk calls, and
 //! cancellation reaches the handler.
 
 use std::cell::RefCell;

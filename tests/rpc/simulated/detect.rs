@@ -1,4 +1,4 @@
-//! Failure detection over simulated networks (docs/RPC.md). Two hosts monitor each other with
+//! Failure detection over simulated networks (docs/cluster/RPC.md). Two hosts monitor each other with
 //! heartbeat datagrams.
 
 use std::cell::{Cell, RefCell};

@@ -165,9 +165,5 @@ impl Pool {
 
 /// Returns the default pool configuration with a short backoff.
 pub(crate) fn short_backoff() -> PoolConfig {
-    PoolConfig {
-        pause_min: Duration::from_millis(2),
-        pause_max: Duration::from_millis(10),
-        ..PoolConfig::default()
-    }
+    PoolConfig::default().with_backoff(Duration::from_millis(2), Duration::from_millis(10))
 }

@@ -59,10 +59,7 @@ impl Service for PanickingService {
 
 #[tokio::test(start_paused = true)]
 async fn handler_panic_frees_its_slot_for_waiting_calls() {
-    let config = ServerConfig {
-        threads: 1,
-        ..ServerConfig::default()
-    };
+    let config = ServerConfig::default().with_threads(1);
     let server = RpcServer::with_service(Hello::default(), config, PanickingService);
     let client = client(&server).await.unwrap();
     for _ in 0..5 {
@@ -79,11 +76,7 @@ async fn handler_panic_frees_its_slot_for_waiting_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn one_client_cannot_occupy_all_handlers() {
-    let config = ServerConfig {
-        threads: 8,
-        waiting: 10,
-        ..ServerConfig::default()
-    };
+    let config = ServerConfig::default().with_threads(8).with_waiting(10);
     let fixture = TestServer::with(Hello::default(), config);
     let greedy = client(&fixture.server).await.unwrap();
     let calls: Vec<_> = (0..100)
@@ -197,10 +190,8 @@ async fn pings_detect_a_silent_peer() {
         drop((cut, far));
     });
     let seconds = Duration::from_secs;
-    let config = ClientConfig {
-        pings: Some(Pinger::new(seconds(1), Deadline::new(seconds(4)))),
-        ..ClientConfig::default()
-    };
+    let config = ClientConfig::default()
+        .with_pings(Some(Pinger::new(seconds(1), Deadline::new(seconds(4)))));
     let client = RpcClient::over_io(ours, Hello::default(), config)
         .await
         .unwrap();
@@ -238,10 +229,7 @@ async fn call_timeout_includes_the_connect_time() {
         Pool::with(never, hello, PoolConfig::default()),
     ];
     for pool in pools {
-        let options = CallOptions {
-            timeout: Some(Duration::from_millis(100)),
-            ..CallOptions::default()
-        };
+        let options = CallOptions::default().with_timeout(Duration::from_millis(100));
         let began = Instant::now();
         let error = pool.call(Class::NORMAL, 1, Bytes::new(), &options).await;
         assert!(!error.unwrap_err().maybe_executed());

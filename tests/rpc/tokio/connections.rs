@@ -6,10 +6,7 @@ use aqueduct_testkit::wait::with_watchdog;
 use tokio::io::empty;
 
 fn echo(connections: usize) -> RpcServer {
-    let config = ServerConfig {
-        connections,
-        ..ServerConfig::default()
-    };
+    let config = ServerConfig::default().with_connections(connections);
     RpcServer::new(Hello::default(), config, |_, body| async { Ok(body) })
 }
 

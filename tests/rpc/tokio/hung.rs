@@ -16,10 +16,7 @@ use super::streams::in_a_runtime;
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 
 fn config() -> ClientConfig {
-    ClientConfig {
-        pings: Some(Pinger::new(TIMEOUT / 10, Deadline::new(TIMEOUT))),
-        ..ClientConfig::default()
-    }
+    ClientConfig::default().with_pings(Some(Pinger::new(TIMEOUT / 10, Deadline::new(TIMEOUT))))
 }
 
 #[test]

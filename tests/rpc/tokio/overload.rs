@@ -27,10 +27,7 @@ struct Scene {
 
 impl Scene {
     async fn new(connections: usize) -> Self {
-        let config = ServerConfig {
-            threads: 1,
-            ..ServerConfig::default()
-        };
+        let config = ServerConfig::default().with_threads(1);
         let server = RpcServer::new(Hello::default(), config, |cx: CallCx, body| async move {
             if cx.method == FINISHES {
                 sleep(WORK).await;
@@ -75,10 +72,7 @@ impl Scene {
 
 /// Returns whether the call has succeeded.
 async fn call(client: RpcClient, method: u16, limit: Duration) -> bool {
-    let options = CallOptions {
-        timeout: Some(limit),
-        ..CallOptions::default()
-    };
+    let options = CallOptions::default().with_timeout(limit);
     let response = client.call_with(method, "done".into(), &options).await;
     response.is_ok_and(|it| it == "done")
 }

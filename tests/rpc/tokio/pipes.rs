@@ -103,10 +103,8 @@ async fn deadline_ends_the_call_on_both_sides() {
     let client = fixture.piped().await;
     let began = Instant::now();
     let timeout = Some(Duration::from_millis(250));
-    let options = CallOptions {
-        timeout,
-        ..CallOptions::default()
-    };
+    let mut options = CallOptions::default();
+    options.timeout = timeout;
     let late = client.call_with(WAIT, Bytes::new(), &options).await;
     let maybe_executed = true;
     assert_eq!(late, Err(RpcError::Deadline { maybe_executed }));
@@ -192,12 +190,8 @@ async fn client_refuses_to_send_an_invalid_hello() {
 
 #[tokio::test(start_paused = true)]
 async fn running_and_queued_calls_are_bounded() {
-    let config = ServerConfig {
-        // One connection may use only half of these handlers.
-        threads: 4,
-        waiting: 3,
-        ..ServerConfig::default()
-    };
+    // One connection may use only half of these handlers.
+    let config = ServerConfig::default().with_threads(4).with_waiting(3);
     let fixture = TestServer::with(Hello::default(), config);
     let client = fixture.piped().await;
     let calls: Vec<_> = (0..10)
@@ -252,10 +246,7 @@ async fn client_rejects_calls_over_its_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn handler_panic_returns_error_and_frees_its_slot() {
-    let config = ServerConfig {
-        threads: 1,
-        ..ServerConfig::default()
-    };
+    let config = ServerConfig::default().with_threads(1);
     let fixture = TestServer::with(Hello::default(), config);
     let client = fixture.piped().await;
     for _ in 0..3 {
@@ -335,10 +326,7 @@ async fn stalled_or_dropped_body_ends_the_call() {
 
 #[tokio::test(start_paused = true)]
 async fn dropping_a_stalled_response_frees_its_handler() {
-    let config = ServerConfig {
-        threads: 1,
-        ..ServerConfig::default()
-    };
+    let config = ServerConfig::default().with_threads(1);
     let fixture = TestServer::with(Hello::default(), config);
     let client = fixture.piped().await;
     for _ in 0..3 {
@@ -357,19 +345,13 @@ async fn dropping_a_stalled_response_frees_its_handler() {
 
 #[tokio::test(start_paused = true)]
 async fn expired_queued_call_is_never_started() {
-    let config = ServerConfig {
-        threads: 1,
-        ..ServerConfig::default()
-    };
+    let config = ServerConfig::default().with_threads(1);
     let fixture = TestServer::with(Hello::default(), config);
     let client = fixture.piped().await;
     let theirs = client.clone();
     let first = tokio::spawn(async move { theirs.call(WAIT, Bytes::new()).await });
     fixture.begun(1).await;
-    let options = CallOptions {
-        timeout: Some(Duration::from_millis(50)),
-        ..CallOptions::default()
-    };
+    let options = CallOptions::default().with_timeout(Duration::from_millis(50));
     for _ in 0..10 {
         let late = client.call_with(WAIT, Bytes::new(), &options).await;
         assert!(matches!(late, Err(RpcError::Deadline { .. })), "{late:?}");
@@ -386,10 +368,7 @@ async fn expired_queued_call_is_never_started() {
 async fn unread_responses_are_bounded_and_block_no_calls() {
     let fixture = TestServer::new();
     let (client, other) = (fixture.piped().await, fixture.piped().await);
-    let options = CallOptions {
-        timeout: None,
-        ..CallOptions::default()
-    };
+    let options = CallOptions::default();
     let unread = |count: usize| {
         let begin = |_| client.call_streaming(LONG, &options).unwrap();
         (0..count).map(begin).collect::<Vec<_>>()
@@ -578,10 +557,7 @@ async fn go_away_finishes_running_calls_and_rejects_new_ones() {
 
 #[tokio::test(start_paused = true)]
 async fn connections_over_the_limit_are_closed() {
-    let config = ServerConfig {
-        connections: 2,
-        ..ServerConfig::default()
-    };
+    let config = ServerConfig::default().with_connections(2);
     let fixture = TestServer::with(Hello::default(), config);
     let (first, second) = (fixture.piped().await, fixture.piped().await);
     let (mut ours, theirs) = duplex(PIPE);
@@ -639,10 +615,7 @@ async fn call_to_a_server_that_has_given_up_on_its_pings_may_be_retried() {
     let fixture = TestServer::new();
     let ((ours, mut near), (mut far, theirs)) = (duplex(PIPE), duplex(PIPE));
     fixture.server.serve_io(theirs).unwrap();
-    let config = ClientConfig {
-        pings: None,
-        ..ClientConfig::default()
-    };
+    let config = ClientConfig::default().with_pings(None);
     let connecting = tokio::spawn(RpcClient::over_io(ours, Hello::default(), config));
     far.write_all(&read_some(&mut near).await).await.unwrap();
     near.write_all(&read_some(&mut far).await).await.unwrap();

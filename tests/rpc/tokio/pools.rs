@@ -51,12 +51,9 @@ async fn serve(fixture: &TestServer) -> (SocketAddr, JoinHandle<()>) {
 }
 
 fn short_backoff() -> PoolConfig {
-    PoolConfig {
-        pause_min: Duration::from_millis(2),
-        pause_max: Duration::from_millis(10),
-        wait: Duration::from_secs(30),
-        ..PoolConfig::default()
-    }
+    PoolConfig::default()
+        .with_backoff(Duration::from_millis(2), Duration::from_millis(10))
+        .with_wait(Duration::from_secs(30))
 }
 
 #[test]
@@ -129,11 +126,9 @@ fn pool_connects_when_server_starts_late_or_changes_address() {
 #[test]
 fn pool_bounds_wait_time_and_waiter_count() {
     in_a_runtime(async || {
-        let config = PoolConfig {
-            wait: Duration::from_millis(50),
-            waiting: 3,
-            ..short_backoff()
-        };
+        let config = short_backoff()
+            .with_wait(Duration::from_millis(50))
+            .with_waiting(3);
         let pool = Pool::to(
             Registry::default(),
             Config::default(),
@@ -268,13 +263,8 @@ fn unknown_outcome_is_retried_only_with_idempotency_key() {
             short_backoff(),
         );
         let begin = |idem| {
-            let (pool, options) = (
-                pool.clone(),
-                CallOptions {
-                    idem,
-                    ..CallOptions::default()
-                },
-            );
+            let (pool, mut options) = (pool.clone(), CallOptions::default());
+            options.idem = idem;
             tokio::spawn(async move { pool.call(A, 1, Bytes::new(), &options).await })
         };
         let key = |seq| IdemKey {
@@ -329,10 +319,7 @@ fn idle_timeout_closes_only_idle_connections() {
     in_a_runtime(async || {
         let fixture = TestServer::new();
         let (addr, _task) = serve(&fixture).await;
-        let config = PoolConfig {
-            idle_timeout: Some(Duration::from_millis(30)),
-            ..short_backoff()
-        };
+        let config = short_backoff().with_idle_timeout(Some(Duration::from_millis(30)));
         let pool = Pool::to(addr, Config::default(), Hello::default(), config);
         let (theirs, options) = (pool.clone(), CallOptions::default());
         let call = tokio::spawn(async move { theirs.call(A, WAIT, Bytes::new(), &options).await });

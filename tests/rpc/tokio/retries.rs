@@ -52,10 +52,7 @@ fn host_and_pool(api: Api) -> (Host, Pool) {
 }
 
 fn within(millis: u64) -> CallOptions {
-    CallOptions {
-        timeout: Some(Duration::from_millis(millis)),
-        ..CallOptions::default()
-    }
+    CallOptions::default().with_timeout(Duration::from_millis(millis))
 }
 
 #[track_caller]
@@ -76,10 +73,7 @@ fn retry_count_is_unlimited_unless_configured() {
             }
         });
         let pool = |config| Pool::to(api, host.address, Config::default(), config);
-        let three = PoolConfig {
-            repeats: 3,
-            ..short_backoff()
-        };
+        let three = short_backoff().with_retries_max(3);
         assert!(!pool(three).call("x").unwrap_err().maybe_executed());
         assert_eq!(executions.load(SeqCst), 4);
         assert_eq!(pool(short_backoff()).call("x").unwrap(), "x");
@@ -88,16 +82,13 @@ fn retry_count_is_unlimited_unless_configured() {
 
 #[tokio::test(start_paused = true)]
 async fn pool_waits_for_connection_until_deadline_by_default() {
-    let (auto, explicit) = (PoolConfig::default().wait, Duration::from_secs(10));
     for (wait, timeout, expected) in [
-        (auto, Some(25), 25),
-        (auto, None, 10),
-        (explicit, Some(25), 10),
+        (None, Some(25), 25),
+        (None, None, 10),
+        (Some(10), Some(25), 10),
     ] {
-        let mut config = PoolConfig {
-            wait,
-            ..PoolConfig::default()
-        };
+        let mut config = PoolConfig::default();
+        config.wait = wait.map(Duration::from_secs);
         config.client.call_timeout = timeout.map(Duration::from_secs);
         let refuse = async |_| Err::<Stream, _>(std::io::ErrorKind::ConnectionRefused.into());
         let pool = msg::tokio::Pool::with(refuse, Hello::default(), config);
@@ -278,10 +269,7 @@ fn caller_supplied_idempotency_keys_are_rejected() {
     each_api(|api| {
         let (host, pool) = host_and_pool(api);
         let executions = start(&host, enabled(), |_, call| Ok(call.body));
-        let options = CallOptions {
-            idem: Some(Sequencer::new(7).next_key()),
-            ..CallOptions::default()
-        };
+        let options = CallOptions::default().with_idem(Sequencer::new(7).next_key());
         assert!(matches!(
             pool.call_with("x".into(), &options),
             Err(RpcError::NotSent(_))
@@ -313,10 +301,7 @@ fn idempotency_key_is_bound_to_its_client() {
             "secret"
         );
         let key = keys.recv().unwrap().unwrap();
-        let options = |seq| CallOptions {
-            idem: Some(msg::IdemKey { seq, ..key }),
-            ..CallOptions::default()
-        };
+        let options = |seq| CallOptions::default().with_idem(msg::IdemKey { seq, ..key });
         for seq in [key.seq, key.seq + 1] {
             assert_expired(pool(&other).call_with("forged".into(), &options(seq)));
         }

@@ -242,7 +242,7 @@ fn stream_of_an_endpoint_fails_at_once_at_another_server() {
     assert_eq!(pool.forgotten(&keys), 1);
 }
 
-/// It follows the steps of DEPLOYING, while a server crashes and clients move.
+/// It follows the steps of BALANCERS, while a server crashes and clients move.
 #[test]
 fn rollout_behind_a_balancer_that_keeps_its_flows_ends_only_the_expected_streams() {
     for (seed, config) in seeds(1, tier(2, 40)).zip(modes().iter().cycle()) {

@@ -179,7 +179,8 @@ fn lacks_control_directory(settings: &Settings) -> bool {
     directory.is_some_and(|it| access(Path::new(".").join(it), Access::WRITE_OK).is_err())
 }
 
-/// Returns the shell with which ssh can run the helpers. A service's account often has none.
+/// Returns the shell with which ssh is to run the helpers. That is `$SHELL` unless it cannot run
+/// commands, like the `nologin` of a service's account.
 fn choose_shell(
     settings: &Settings,
     arguments: &Arguments,

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use aqueduct_proto::config::Config;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
@@ -80,6 +81,34 @@ impl Stream {
             stream.set_nodelay(true)?;
         }
         Ok(Stream::Tcp(stream))
+    }
+
+    /// Converts a blocking [`dual::Stream`](crate::dual::Stream) or a `std::net::TcpStream`. Plain TCP
+    /// is put into non-blocking mode.
+    ///
+    /// # Errors
+    /// If the runtime cannot register the TCP socket.
+    ///
+    /// # Panics
+    /// For plain TCP, outside a runtime with `enable_io`.
+    pub fn from_std(stream: impl Into<crate::dual::Stream>) -> io::Result<Stream> {
+        match stream.into() {
+            crate::dual::Stream::Aqueduct(inner) => {
+                crate::tokio::Stream::from_std(inner).map(Stream::Aqueduct)
+            }
+            crate::dual::Stream::Tcp(inner) => {
+                inner.set_nonblocking(true)?;
+                TcpStream::from_std(inner).map(Stream::Tcp)
+            }
+        }
+    }
+
+    /// Converts into a blocking stream in non-blocking mode.
+    ///
+    /// # Errors
+    /// Returns the error of the inner stream.
+    pub fn into_std(self) -> io::Result<crate::dual::Stream> {
+        either!(self, inner => inner.into_std().map(Into::into))
     }
 
     /// Returns true for aqueduct, and false for plain TCP.
@@ -162,6 +191,61 @@ impl Stream {
         either!(self, inner => inner.writable().await)
     }
 
+    /// Polls for data, and copies it without consuming it.
+    ///
+    /// # Errors
+    /// Returns the error of the inner stream.
+    pub fn poll_peek(
+        &self,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<usize>> {
+        either!(self, inner => inner.poll_peek(cx, buf))
+    }
+
+    /// Polls for read readiness.
+    ///
+    /// # Errors
+    /// Returns the error of the inner stream.
+    pub fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        either!(self, inner => inner.poll_read_ready(cx))
+    }
+
+    /// Polls for write readiness.
+    ///
+    /// # Errors
+    /// Returns the error of the inner stream.
+    pub fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        either!(self, inner => inner.poll_write_ready(cx))
+    }
+
+    /// Calls `io` if the stream is ready, and clears the readiness if it returns `WouldBlock`.
+    ///
+    /// # Errors
+    /// `WouldBlock` if the stream is not ready, or the error of `io`.
+    pub fn try_io<R>(
+        &self,
+        interest: Interest,
+        io: impl FnOnce() -> io::Result<R>,
+    ) -> io::Result<R> {
+        either!(self, inner => inner.try_io(interest, io))
+    }
+
+    /// Calls `io` whenever the stream is ready, until it returns something other than `WouldBlock`.
+    ///
+    /// # Errors
+    /// Returns the error of the inner stream, or of `io`.
+    ///
+    /// # Cancel safety
+    /// Cancelling loses no result of `io`.
+    pub async fn async_io<R>(
+        &self,
+        interest: Interest,
+        io: impl FnMut() -> io::Result<R>,
+    ) -> io::Result<R> {
+        either!(self, inner => inner.async_io(interest, io).await)
+    }
+
     forward! {
         fn peer_addr() -> SocketAddr;
         fn local_addr() -> SocketAddr;
@@ -171,6 +255,7 @@ impl Stream {
         fn set_ttl(ttl: u32) -> ();
         fn ttl() -> u32;
         fn set_zero_linger() -> ();
+        fn linger() -> Option<Duration>;
         fn try_read(buf: &mut [u8]) -> usize;
         fn try_read_buf(buf: &mut impl bytes::BufMut) -> usize;
         fn try_read_vectored(bufs: &mut [IoSliceMut<'_>]) -> usize;

@@ -2,7 +2,7 @@
 //!
 //! A connection is stalled if it holds data, and too little of that data was read or acknowledged
 //! during one [`PERIOD`]. The check runs once a second, so it adds no cost per packet. See
-//! `docs/LIMITS.md`, "Memory pressure".
+//! `docs/internals/DESIGN.md`, "Memory pressure".
 
 use std::time::Duration;
 

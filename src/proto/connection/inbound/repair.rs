@@ -16,7 +16,7 @@ impl Connection {
         payload: &[u8],
     ) -> Result<AckDue, Rejected> {
         let repair = Incoming::parse(id, payload).ok_or(Rejected)?;
-        let (range, has_memory) = (repair.range(), self.buffers.has_spare_share());
+        let (range, has_memory) = (repair.range(), self.buffers.has_unused_share());
         self.buffers.keep_history();
         self.arm_housekeeping(now);
         let stream = self.buffers.receiver.buffer();

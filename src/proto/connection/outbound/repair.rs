@@ -108,7 +108,7 @@ impl Connection {
         self.recovery.cwnd_room() >= len_u64(self.header_len() + payload) + self.mss()
             && !self.recovery.is_path_full()
             && !self.reach.path().is_changing()
-            && self.buffers.has_spare_share()
+            && self.buffers.has_unused_share()
     }
 
     pub(super) fn build_fin_copy(&mut self, now: Time, batch: &mut Batch) -> bool {

@@ -128,7 +128,7 @@ fn acked_probe_on_old_path_does_not_raise_mtu() {
 }
 
 /// A dropped stream keeps sending only until its data is acknowledged or the user timeout expires
-/// (docs/SEMANTICS.md).
+/// (docs/spec/BEHAVIOR.md).
 #[test]
 fn dropped_stream_times_out_if_peer_never_reads() {
     let mut pair = Pair::open(Config::default());

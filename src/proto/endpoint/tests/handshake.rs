@@ -19,7 +19,7 @@ fn cookie_handshake_preserves_parameters_of_both_sides() {
     let syn_ack = host.syn_ack(secs(10), from, &syn.bytes());
     assert_eq!(syn_ack.dcid, id(0xc11e));
     assert_eq!((syn_ack.opening.clock, syn_ack.opening.service), (77, 0));
-    assert_eq!(syn_ack.opening.window.get(), Config::new().receive_window);
+    assert_eq!(syn_ack.opening.window.get(), Config::new().receive_window());
     assert_eq!(syn_ack.incarnation, Some(host.endpoint.incarnation()));
     assert!((1..1 << 30).contains(&syn_ack.pn));
     assert!(host.endpoint.is_empty(), "a SYN creates no state");

@@ -60,6 +60,10 @@ impl Timeouts {
         }
     }
 
+    pub(in crate::reach) fn keepalive(&self) -> Option<Keepalive> {
+        self.keepalive
+    }
+
     pub(in crate::reach) fn peer_timeout(&self) -> Option<Duration> {
         let probing = self.keepalive.filter(|_| self.is_peer_timeout)?;
         Some(probing.idle + probing.interval * probing.count)

@@ -2,11 +2,11 @@
 //!
 //! It is off until a round trip loses much of what many connections have sent. It then hands
 //! out tickets, which are positions in the sum of all streams, and serves them in order at the rate
-//! that [`Search`] chooses. A ticket that is never used costs only its own bytes.
+//! that [`RateFinder`] chooses. A ticket that is never used costs only its own bytes.
 
 use std::time::Duration;
 
-use super::search::{Sample, Search};
+use super::rate_finder::{RateFinder, Sample};
 use crate::congestion::{HOST_DELAY, float, whole};
 use crate::recovery::RttEstimator;
 use crate::time::Time;
@@ -52,7 +52,7 @@ pub(crate) struct SharedPacer {
 /// The tickets of a pacer that is on.
 #[derive(Debug)]
 struct Queue {
-    search: Search,
+    finder: RateFinder,
     /// The position of the next ticket, and the position up to which tickets may be used.
     issued: f64,
     served: f64,
@@ -163,15 +163,15 @@ impl SharedPacer {
         }
     }
 
-    /// Restarts a search whose rate is under half of what the path delivers. A round whose ACKs were
+    /// Restarts a finder whose rate is under half of what the path delivers. A round whose ACKs were
     /// held up gives such a rate, and the rounds that follow would take seconds each.
     fn on_acked_in_wait(&mut self, now: Time, bytes: u64) {
         let round = &mut self.round;
         round.acked_in_wait += bytes;
         let least = float(round.acked_in_wait) / round.wait.max(ROUND_MIN).as_secs_f64() / 2.0;
-        if let Some(queue) = self.queue.as_mut().filter(|it| it.search.rate() < least) {
+        if let Some(queue) = self.queue.as_mut().filter(|it| it.finder.rate() < least) {
             queue.advance(now);
-            queue.search = Search::new(least);
+            queue.finder = RateFinder::new(least);
         }
     }
 
@@ -195,7 +195,7 @@ impl SharedPacer {
         self.queue = match self.queue.take().filter(|_| is_crowded) {
             Some(mut queue) => {
                 queue.advance(now);
-                queue.search.on_sample(sample).then_some(queue)
+                queue.finder.on_sample(sample).then_some(queue)
             }
             None => (is_crowded && is_overloaded).then(|| Queue::new(now, sample.delivered)),
         };
@@ -209,7 +209,7 @@ impl SharedPacer {
     /// Returns the next ticket, or `None` if the pacer is off.
     pub(crate) fn take_ticket(&mut self, now: Time, mtu: u16) -> Option<Ticket> {
         let queue = self.queue.as_mut()?;
-        let bytes = whole(queue.search.rate() * QUANTUM_TIME.as_secs_f64());
+        let bytes = whole(queue.finder.rate() * QUANTUM_TIME.as_secs_f64());
         let bytes = (bytes / u64::from(mtu)).max(2) * u64::from(mtu);
         let position = queue.issue(now, bytes);
         Some(Ticket { position, bytes })
@@ -222,7 +222,7 @@ impl SharedPacer {
         // A position beyond `issued` is from an earlier queue.
         let ahead = Some(ticket.position - queue.served)
             .filter(|ahead| *ahead >= 1.0 && ticket.position <= queue.issued)?;
-        let wait = (ahead / queue.search.rate()).min(RECHECK_MAX.as_secs_f64());
+        let wait = (ahead / queue.finder.rate()).min(RECHECK_MAX.as_secs_f64());
         Some(now + Duration::from_secs_f64(wait) + Duration::from_micros(1))
     }
 }
@@ -230,7 +230,7 @@ impl SharedPacer {
 impl Queue {
     fn new(now: Time, delivered: f64) -> Self {
         Queue {
-            search: Search::new(delivered),
+            finder: RateFinder::new(delivered),
             issued: 0.0,
             served: 0.0,
             served_at: now,
@@ -240,7 +240,7 @@ impl Queue {
     fn advance(&mut self, now: Time) {
         let elapsed = now - self.served_at;
         self.served_at = self.served_at.max(now);
-        self.served += self.search.rate() * elapsed.as_secs_f64();
+        self.served += self.finder.rate() * elapsed.as_secs_f64();
         // Unused time is not saved up.
         self.issued = self.issued.max(self.served);
     }
@@ -248,7 +248,7 @@ impl Queue {
     /// Adds `bytes` to the queue, and returns their position.
     fn issue(&mut self, now: Time, bytes: u64) -> f64 {
         self.advance(now);
-        let last = self.served + self.search.rate() * WAIT_MAX.as_secs_f64();
+        let last = self.served + self.finder.rate() * WAIT_MAX.as_secs_f64();
         let position = self.issued.min(last);
         self.issued = self.issued.max(position + float(bytes));
         position
@@ -304,7 +304,7 @@ mod tests {
             pacer.on_loss();
             pacer.on_acked(Time::from_millis(millis), 6_000, &rtt);
         }
-        let rate = pacer.queue.unwrap().search.rate();
+        let rate = pacer.queue.unwrap().finder.rate();
         assert!(rate > 100_000.0, "{rate}");
     }
 

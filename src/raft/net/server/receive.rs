@@ -74,7 +74,7 @@ impl<C: NetTypes> RaftService<C> {
         mut body: BodyReader,
     ) -> Result<SnapshotResponse<C>, Fault> {
         let mut header = Bytes::from(read_exact(&mut body, HEADER_BYTES).await?);
-        let group = self.group(peer, &mut header)?;
+        let group = self.group(&mut header)?;
         group.check_admitted(peer)?;
         let raft = &group.raft;
         let len = body.read_u32().await.map_err(broken)?;

@@ -14,7 +14,7 @@ use openraft::{Config, Instant, Raft, Vote};
 
 use crate::monitor::{read_state, since_quorum};
 use crate::timing::latency::EXTENSION_FACTOR;
-use crate::timing::lease::lease_of;
+use crate::timing::leader_lease::lease_of;
 use crate::types::StandardTypes;
 
 /// The election timeouts of a cluster.

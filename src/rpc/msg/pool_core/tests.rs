@@ -91,7 +91,7 @@ fn failed_connection_attempts_back_off_exponentially() {
         let Choice::Wait(Some(until)) = pool.choose(now, A) else {
             panic!("expected a backoff")
         };
-        assert_eq!(pool.state(now, A).pause, Some(until - now));
+        assert_eq!(pool.state(now, A).backoff, Some(until - now));
         assert_eq!(pool.failure(A), error());
         delays.push((until - now).as_millis());
         now = until;
@@ -107,7 +107,7 @@ fn failed_connection_attempts_back_off_exponentially() {
     client.is_closed.set(true);
     assert!(matches!(pool.choose(now, A), Choice::Connect(_)));
     pool.on_failed(now, A, error());
-    assert!(pool.state(now, A).pause <= Some(Duration::from_millis(60)));
+    assert!(pool.state(now, A).backoff <= Some(Duration::from_millis(60)));
 }
 
 /// For ten seconds, callers keep retrying a server that accepts each connection and closes it at
@@ -129,7 +129,7 @@ fn connections_that_close_immediately_trigger_backoff() {
     assert!((8..=20).contains(&attempts), "{attempts} attempts");
     assert_eq!(pool.state(now, A).last_error, Some(error()));
     // A caller that does not wait gets the error instead.
-    let mut pool = self::pool(|config| config.wait = Duration::ZERO);
+    let mut pool = self::pool(|config| config.wait = Some(Duration::ZERO));
     let failures = pool.failures(now, A);
     open(&mut pool, now, A).is_closed.set(true);
     pool.sweep(now);
@@ -286,10 +286,7 @@ fn fail_fast_pool_does_not_retry_when_server_closes_immediately() {
 #[test]
 fn connection_attempt_outlives_its_caller() {
     let wait = Duration::from_millis(100);
-    let config = PoolConfig {
-        wait,
-        ..PoolConfig::default()
-    };
+    let config = PoolConfig::default().with_wait(wait);
     let own = Duration::from_secs(10);
     for time in [config.attempt_timeout(own), config.client().hello_timeout] {
         assert!(time >= Duration::from_secs(1) && time < own, "{time:?}");

@@ -1,4 +1,4 @@
-//! Tests the limits in docs/RPC.md against a hostile peer that targets memory, handlers and the
+//! Tests the limits in docs/cluster/RPC.md against a hostile peer that targets memory, handlers and the
 //! logical clock.
 
 use std::sync::Arc;

@@ -236,7 +236,7 @@ impl RpcClient {
         done: Done,
     ) -> Result<u64, (RpcError, Done)> {
         let timeout = options.timeout.or(self.config.call_timeout);
-        let limits = (timeout, self.config.answer_max);
+        let limits = (timeout, self.config.response_max);
         let call = (method, options.ext(), body);
         self.connection().with(|core, now| {
             let begun = core.call(now, call, limits, done);

@@ -115,19 +115,6 @@ fn row_03_reset_error_names_peer_and_code() {
 }
 
 #[test]
-fn reserved_abort_code_is_sent_as_zero() {
-    each_ip(|addr| {
-        let (mut client, server) = pair(addr);
-        server.abort(3);
-        assert_eq!(
-            client.read(&mut [0; 1]).expect_err("a reset").kind(),
-            ErrorKind::ConnectionReset
-        );
-        assert_eq!(client.info().reset_code, Some(0));
-    });
-}
-
-#[test]
 fn abort_wakes_a_blocked_local_reader() {
     each_ip(|addr| {
         let (client, _server) = pair(addr);

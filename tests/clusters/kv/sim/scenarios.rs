@@ -1,4 +1,4 @@
-//! The Raft scenarios that CONTRIBUTING.md lists. The full tier runs each with several seeds.
+//! The Raft scenarios that tests/README.md lists. The full tier runs each with several seeds.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! Searches for the lowest sending rate that delivers as much as the path can.
+//! Finds the lowest sending rate that delivers as much as the path can.
 //!
-//! Loss and delay do not show whose fault they are, so the search watches the delivery rate. At a
+//! Loss and delay do not show whose fault they are, so the finder watches the delivery rate. At a
 //! link that these connections fill, it stays the same when they send less, and the rate settles
 //! near it. Under random loss or beside other traffic, it follows the sending rate. The rate then
 //! rises until it no longer limits anything.
@@ -49,7 +49,7 @@ enum Step {
 }
 
 #[derive(Debug)]
-pub(super) struct Search {
+pub(super) struct RateFinder {
     rate: f64,
     /// The moving average of the delivery rate, and its highest recent value.
     delivered: f64,
@@ -64,9 +64,9 @@ pub(super) struct Search {
     hold: u8,
 }
 
-impl Search {
+impl RateFinder {
     pub(super) fn new(delivered: f64) -> Self {
-        Search {
+        RateFinder {
             rate: delivered,
             delivered,
             best: delivered,
@@ -137,15 +137,15 @@ mod tests {
     #[test]
     fn one_slow_round_does_not_multiply_the_rate() {
         const LINK: f64 = 1_000_000.0;
-        let mut search = Search::new(LINK * 0.86);
+        let mut finder = RateFinder::new(LINK * 0.86);
         for round in 0..20 {
             let capacity = if round == 1 { LINK * 0.57 } else { LINK };
-            assert!(search.on_sample(Sample {
-                sent: search.rate(),
-                delivered: search.rate().min(capacity),
+            assert!(finder.on_sample(Sample {
+                sent: finder.rate(),
+                delivered: finder.rate().min(capacity),
                 has_queue: true,
             }));
-            assert!(search.rate() < 3.0 * LINK, "{search:?}");
+            assert!(finder.rate() < 3.0 * LINK, "{finder:?}");
         }
     }
 }
