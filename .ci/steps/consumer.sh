@@ -27,7 +27,7 @@ check_features() {
     fi
 }
 
-# Each combination compiles the core again, so the others are left to step_feature_pairs.
+# Each combination compiles the core again, so only step_feature_pairs tries them all.
 step_features() {
     path_consumer
     check_features

@@ -9,6 +9,7 @@ step_readme_commands() {
 
 verified() { grep '^verified: sha256' | sed 's/^/= /'; }
 
+# Runs the examples that no test runs.
 step_examples() {
     local bin=target/debug/examples source name
     use_scratch
@@ -16,10 +17,9 @@ step_examples() {
     for source in examples/*.rs examples/*/main.rs; do
         name=$(basename "${source%/main.rs}" .rs)
         case $name in
-        echo) echo_between "$bin" "$bin" ;;
-        file_transfer) file_between "$bin" "$bin" ;;
         # tests/programs/examples and tests/rpc run these.
-        echo_server | echo_client | delivery_receipt | sensor_feed | secure_tokio | heartbeats) continue ;;
+        echo | echo_server | echo_client | file_transfer | delivery_receipt | reconnect) continue ;;
+        sensor_feed | secure_tokio | heartbeats) continue ;;
         keygen) continue ;; # step_secure_examples runs it.
         sim_trace) timeout 120 "$bin/sim_trace" slow-start -o "$scratch/start.sqlog" ;;
         plot)
@@ -38,15 +38,14 @@ step_stores() {
     need_apt curl curl
     # With the examples, cargo selects the features of the tests, and can reuse their build.
     cargo build --workspace --bin aqueduct --examples
-    timeout 120 $aqueduct kv demo --rounds 1 --json | python3 -m json.tool --json-lines | grep '"lost": 0'
     timeout 300 tests/shell/kv_cli.sh $aqueduct | sed 's/^/= /'
-    timeout 120 $aqueduct chain demo --rounds 1
     timeout 300 tests/shell/chain_cli.sh $aqueduct | sed 's/^/= /'
 }
 
 step_demos() {
     cargo build --workspace --bin aqueduct --examples
-    timeout 120 target/debug/aqueduct kv demo --rounds 3
+    timeout 120 target/debug/aqueduct kv demo --rounds 3 --json |
+        python3 -m json.tool --json-lines | grep '"lost": 0'
     timeout 120 target/debug/aqueduct chain demo --rounds 3
 }
 
