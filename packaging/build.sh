@@ -29,9 +29,12 @@ completions fish fish/vendor_completions.d/aqueduct.fish
 completions zsh zsh/vendor-completions/_aqueduct
 install -Dm 644 -t "$usr/lib/systemd/system" packaging/aqueduct.service
 
-# The program contains the code of its dependencies, so it comes with their licenses.
+# The pages keep their paths, so that their links to each other hold.
 documents=$usr/share/doc/aqueduct
-install -Dm 644 -t "$documents" docs/CLI.md docs/SSH.md docs/UPGRADING.md
+find README.md CHANGELOG.md SECURITY.md packaging/README.md docs -type f \
+    -exec install -Dm 644 {} "$documents/{}" \;
+
+# The program contains the code of its dependencies, so it comes with their licenses.
 cat LICENSE-MIT LICENSE-APACHE >"$documents/copyright"
 packaging/licenses.sh "$documents" --no-default-features --target $target "${@:2}"
 

@@ -22,46 +22,9 @@
 //! # }
 //! ```
 //!
-//! Beyond `std`, [`Stream::info`] returns statistics, and [`Stream::wait_delivered`] and
-//! [`Stream::close`] confirm delivery:
-//!
-//! ```
-//! use aqueduct::{Delivered, Listener, Stream};
-//! use std::io::{Read, Write};
-//! use std::time::Duration;
-//!
-//! # fn main() -> std::io::Result<()> {
-//! # let listener = Listener::bind("127.0.0.1:0")?;
-//! let mut stream = Stream::connect(listener.local_addr()?)?;
-//! # let (mut peer, _) = listener.accept()?;
-//! stream.write_all(b"important")?;
-//! # let mut buf = [0; 9];
-//! # peer.read_exact(&mut buf)?;
-//! stream.wait_delivered(Delivered::Read, Duration::from_secs(5))?;
-//! assert_eq!(stream.info().bytes_acked, 9);
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! An [`Endpoint`] carries many incoming and outgoing connections on one UDP socket:
-//!
-//! ```
-//! use aqueduct::Endpoint;
-//!
-//! # fn main() -> std::io::Result<()> {
-//! let here = Endpoint::bind("127.0.0.1:0")?;
-//! let there = Endpoint::bind("127.0.0.1:0")?;
-//! let listener = there.listen()?;
-//! let streams = (0..3)
-//!     .map(|_| here.connect(there.local_addr()?))
-//!     .collect::<Result<Vec<_>, _>>()?;
-//! for stream in &streams {
-//!     assert_eq!(stream.local_addr()?, here.local_addr()?);
-//!     listener.accept()?;
-//! }
-//! # Ok(())
-//! # }
-//! ```
+//! Beyond `std`, [`Stream::close`] and [`Stream::wait_delivered`] confirm delivery, [`Stream::info`]
+//! returns statistics, and an [`Endpoint`] carries many connections on one socket. The manual is in the
+//! directory `docs/` of the repository and of this crate's package, and the README is its index.
 //!
 //! # Which `Stream` to choose
 //!
@@ -76,37 +39,38 @@
 //! | | Some peers have only TCP | [`aqueduct::dual::tokio::Stream`](dual::tokio::Stream) | `tokio` |
 //! | `mio::net::TcpStream` | Every peer has aqueduct | `aqueduct::mio::Stream` (Linux) | `mio` |
 //!
-//! The `dual` types have no secure mode, so use TLS above them. If every peer has aqueduct but some
-//! networks block UDP, use the other types with [`TcpMode::Fallback`] at both ends.
+//! A `dual` stream is either aqueduct or ordinary TCP, for a gradual rollout. It has no secure mode, so use
+//! TLS above it. If every peer has aqueduct but some networks block UDP, use the other types with
+//! [`TcpMode::Fallback`] at both ends. That carries aqueduct's own packets over TCP while UDP fails.
+//!
+//! # Which timeout to set
+//!
+//! **Most programs need only [`Config::with_peer_timeout`].** Without it, a connection that has nothing
+//! to send waits forever for a host that has lost power, as with TCP.
+//!
+//! | To limit | Set | Default |
+//! |---|---|---|
+//! | How long a dead peer goes unnoticed | [`Config::with_peer_timeout`] | None |
+//! | A connect | [`Config::with_connect_timeout`] | 20 s |
+//! | One read or write, also if the peer is alive | [`Stream::set_read_timeout`], [`Stream::set_write_timeout`] | None |
+//! | The wait for undelivered data at exit | [`set_exit_drain`] | Up to 75 s without progress |
+//!
+//! The user timeout and keep-alive are TCP's, for ported programs. The idle timeout closes unused
+//! connections, and the idle probe and the unreachable timeout rarely need a change.
 //!
 //! # Before you deploy
 //!
 //! * The stream is **not encrypted or authenticated** unless you call [`Config::with_security`].
-//! * Written data is still delivered if the process exits normally, but not if it crashes. On
+//! * Written data is still delivered if the process exits normally, but not if it is killed. On
 //!   Windows, `main` must return; see [`ExitGuard`].
-//! * `docs/DEPLOYING.md` covers deployment, and `docs/SEMANTICS.md` the differences from TCP.
+//! * The library starts threads and registers a hook at exit. `docs/reference/EMBEDDING.md` lists all that
+//!   it adds to a process, and `docs/SEMANTICS.md` the differences from TCP.
 //!
-//! # Application API
+//! # Features
 //!
-//! Applications use the types at the crate root, [`config`], [`error`] and these features:
-//!
-//! | Feature | Adds |
-//! |---|---|
-//! | `runtime` (default) | [`Stream`], [`Listener`], [`Endpoint`] and [`monitor`] |
-//! | `dual` | [`dual`], whose streams and listeners also speak plain TCP |
-//! | `tokio` | [`tokio`], which follows `tokio::net`, and `dual` |
-//! | `futures` | The `futures-io` traits for those streams |
-//! | `axum`, `hyper`, `tonic` | Adapters for these libraries, in `aqueduct::tokio` |
-//! | `mio` | `aqueduct::mio`, which follows `mio::net` (Linux) |
-//! | `secure` | [`secure`]: authentication and encryption, by rustls |
-//! | `sim` | [`sim`], a deterministic network simulator |
-//! | `sim-tokio` | [`sim::tokio`], which runs a tokio program in it. It is for `[dev-dependencies]`, because it enables tokio's `test-util` |
-//! | `trace` | qlog traces, enabled by `Config::with_trace_dir` |
-//! | `rpc` | [`msg`], [`detect`], [`clock`] and [`discovery`]: RPC, failure detection, logical clocks; and `tokio` |
-//! | `raft` | [`raft`], your state machine on Raft, and its parts for openraft |
-//! | `single-term-leader` | One leader per term in `raft` and `kv`, as the command has it. It changes the stored data |
-//! | `kv` | [`kv`], a replicated key-value store |
-//! | `chain` | [`chain`], chain replication with `kv` as its control plane |
+//! The default feature `runtime` has the blocking API and [`monitor`]. Each of the modules [`tokio`], [`dual`],
+//! `mio`, [`secure`], [`sim`], `trace`, [`raft`], [`kv`] and [`chain`] needs the feature of its name.
+//! [`msg`], [`detect`], [`clock`] and [`discovery`] need `rpc`. `docs/GUIDE.md` has the table of all features.
 //!
 //! Custom drivers, congestion controllers and fuzzers use the modules in [`protocol`].
 
@@ -189,23 +153,27 @@ pub mod sim {
 #[doc = include_str!("../README.md")]
 struct Readme;
 
-#[cfg(all(doctest, feature = "sim-tokio"))]
+#[cfg(all(doctest, feature = "tokio"))]
 #[doc = include_str!("../docs/GUIDE.md")]
 struct Guide;
 
-#[cfg(all(doctest, feature = "dual"))]
-#[doc = include_str!("../docs/DEPLOYING.md")]
-struct Deploying;
+#[cfg(all(doctest, feature = "runtime"))]
+#[doc = include_str!("../docs/FEEDS.md")]
+struct Feeds;
+
+#[cfg(all(doctest, feature = "sim-tokio", feature = "trace"))]
+#[doc = include_str!("../docs/SIMULATOR.md")]
+struct Simulator;
 
 #[cfg(all(doctest, feature = "rpc"))]
-#[doc = include_str!("../docs/RPC.md")]
+#[doc = include_str!("../docs/cluster/RPC.md")]
 struct Rpc;
 
 #[cfg(all(doctest, feature = "runtime"))]
 #[doc = include_str!("../docs/TROUBLESHOOTING.md")]
 struct Troubleshooting;
 
-#[cfg(all(doctest, feature = "secure", feature = "sim-tokio", feature = "trace"))]
+#[cfg(all(doctest, feature = "runtime", feature = "secure"))]
 #[doc = include_str!("../docs/TUTORIAL.md")]
 struct Tutorial;
 
@@ -214,13 +182,17 @@ struct Tutorial;
 struct Security;
 
 #[cfg(all(doctest, feature = "raft", feature = "secure"))]
-#[doc = include_str!("../docs/RAFT.md")]
+#[doc = include_str!("../docs/cluster/RAFT.md")]
 struct Raft;
 
+#[cfg(all(doctest, feature = "raft"))]
+#[doc = include_str!("../docs/cluster/OPERATIONS.md")]
+struct Operations;
+
 #[cfg(all(doctest, feature = "kv", feature = "secure"))]
-#[doc = include_str!("../docs/KV.md")]
+#[doc = include_str!("../docs/cluster/KV.md")]
 struct Kv;
 
 #[cfg(all(doctest, feature = "chain"))]
-#[doc = include_str!("../docs/CHAIN.md")]
+#[doc = include_str!("../docs/cluster/CHAIN.md")]
 struct Chain;

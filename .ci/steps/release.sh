@@ -1,4 +1,4 @@
-# Compatibility with the last release. docs/UPGRADING.md states what is promised.
+# Compatibility with the last release. CHANGELOG.md states what is promised.
 
 release=4669eb4e
 
@@ -85,6 +85,13 @@ step_upgrade() {
     timeout 1800 tests/shell/chain_upgrade.sh {"$old","$new"}/aqueduct | sed 's/^/= /'
 }
 
+# Applies the changelog's upgrade steps to the release's programs in the current directory.
+take_upgrade_steps() {
+    local modules='congestion|connection|crypto|drive|endpoint|limits|time|wire'
+    find examples -name '*.rs' -exec sed -i -E "s/\baqueduct::($modules)::/aqueduct::protocol::\1::/" {} +
+    sed -i -zE 's/CallOptions \{\s*timeout: Some\(([^\n]*)\),[^}]*\}/CallOptions::default().with_timeout(\1)/' examples/calls.rs
+}
+
 # Compiles the release's examples and the Rust blocks of its manual against this tree.
 step_released_programs() {
     # This is as deep as tests/checks/compat, so the paths in that manifest hold.
@@ -94,7 +101,8 @@ step_released_programs() {
     cp Cargo.lock $copy
     git archive $release README.md docs examples | tar -x -C $copy
     cd $copy
-    grep -l '^```rust' README.md docs/*.md | xargs cat >manual.md
+    take_upgrade_steps
+    grep -rl --include='*.md' '^```rust' README.md docs | xargs cat >manual.md
     blocks=$(grep -c '^```rust' manual.md)
     cargo clippy --lib --example={consumer,rpc,states} -- -D warnings
     cargo check --examples

@@ -14,17 +14,17 @@ pub(crate) enum Better {
 }
 
 impl Better {
-    /// Formats a cell, in bold if this `ratio` of aqueduct's figure to another's is a loss.
+    /// Formats a cell, with a mark if this `ratio` of aqueduct's figure to another's is a loss.
     pub(crate) fn mark(self, cell: impl Display, ratio: f64) -> String {
         let is_loss = match self {
             Better::Higher => ratio < 1.0 - TIE,
             Better::Lower => ratio > 1.0 + TIE,
         };
-        let mark = if is_loss { "**" } else { "" };
-        format!("{mark}{cell}{mark}")
+        let mark = if is_loss { ", worse" } else { "" };
+        format!("{cell}{mark}")
     }
 
-    /// Formats the ratios of the same rounds, in bold if their median is a loss.
+    /// Formats the ratios of the same rounds, with a mark if their median is a loss.
     pub(crate) fn ratio(self, ours: &Figure, other: &Figure) -> String {
         let ratios = ours.over(other);
         self.mark(&ratios, ratios.median())
@@ -38,7 +38,7 @@ impl Better {
         }
     }
 
-    /// Formats three figures, and the first in bold if it loses to one of the others.
+    /// Formats three figures, and marks the first if it loses to one of the others.
     pub(crate) fn rank(
         self,
         [ours, a, b]: &[Figure; 3],
@@ -68,7 +68,10 @@ mod tests {
     #[test]
     fn ratio_pairs_the_rounds_and_marks_a_loss() {
         let (ours, theirs) = (figure(&[1.0, 8.0, 3.0]), figure(&[2.0, 4.0, 4.0]));
-        assert_eq!(Better::Higher.ratio(&ours, &theirs), "**0.75 (0.50–2.00)**");
+        assert_eq!(
+            Better::Higher.ratio(&ours, &theirs),
+            "0.75 (0.50–2.00), worse"
+        );
         assert_eq!(Better::Lower.ratio(&ours, &theirs), "0.75 (0.50–2.00)");
     }
 
@@ -79,8 +82,8 @@ mod tests {
                 .rank(&values.map(|it| figure(&[it])), Figure::short)
                 .join(" ")
         };
-        assert_eq!(rank(Better::Higher, [3.0, 3.0, 4.0]), "**3.0** 3.0 4.0");
+        assert_eq!(rank(Better::Higher, [3.0, 3.0, 4.0]), "3.0, worse 3.0 4.0");
         assert_eq!(rank(Better::Lower, [3.0, 3.0, 4.0]), "3.0 3.0 4.0");
-        assert_eq!(rank(Better::Lower, [5.0, 3.0, 6.0]), "**5.0** 3.0 6.0");
+        assert_eq!(rank(Better::Lower, [5.0, 3.0, 6.0]), "5.0, worse 3.0 6.0");
     }
 }

@@ -1,4 +1,4 @@
-//! Measures every figure of the README, docs/BENCHMARKS.md and benches/README.md, and writes it there.
+//! Measures every figure of the README, docs/reference/RESULTS.md and benches/README.md, and writes it there.
 //!
 //! For each table, it builds and runs the benchmark, and stores its records in
 //! `target/measure/COMMIT/TABLE`. An interrupted run of the same commit resumes from there. It then
@@ -36,7 +36,7 @@ struct Arguments {
     /// Measure nothing, and write the tables from an earlier run, such as target/measure/COMMIT
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
-    /// The directory of the recorded links; docs/BENCHMARKS.md names their sources
+    /// The directory of the recorded links; docs/reference/RESULTS.md names their sources
     #[arg(long, value_name = "DIR", conflicts_with = "report")]
     recordings: Option<PathBuf>,
 }

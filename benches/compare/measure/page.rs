@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::Outcome;
 
-pub(crate) const BENCHMARKS: &str = "docs/BENCHMARKS.md";
+pub(crate) const RESULTS: &str = "docs/reference/RESULTS.md";
 pub(crate) const METHODS: &str = "benches/README.md";
 pub(crate) const README: &str = "README.md";
 

@@ -16,12 +16,7 @@ const LATE_MAX: &str = "40ms";
 
 /// Returns the current commit. Fails if anything but the results has changed since.
 pub(crate) fn clean_commit() -> Outcome<String> {
-    let written = [
-        page::BENCHMARKS,
-        page::METHODS,
-        page::README,
-        "docs/pictures",
-    ];
+    let written = [page::RESULTS, page::METHODS, page::README, "docs/pictures"];
     let mut status = Command::new("git");
     status.args(["status", "--porcelain", "--untracked-files=no", "--", "."]);
     let changes = output(status.args(written.map(|file| format!(":!{file}"))))?;

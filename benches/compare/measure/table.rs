@@ -24,7 +24,7 @@ pub(crate) struct Table {
 
 /// Something that a table contributes to the pages.
 pub(crate) enum Part {
-    /// The Markdown of its region in docs/BENCHMARKS.md.
+    /// The Markdown of its region in docs/reference/RESULTS.md.
     Table(String),
     /// The Markdown of its region in benches/README.md, for a table that only contributors need.
     Internal(String),
@@ -46,13 +46,13 @@ impl Table {
     /// Rewrites its parts from the records in `directory`. Writes nothing if a figure is missing.
     pub(crate) fn publish(&self, directory: &Path) -> Outcome<()> {
         let results = Results::load(directory)?;
-        let mut benchmarks = Page::read(page::BENCHMARKS)?;
+        let mut tables = Page::read(page::RESULTS)?;
         let mut methods = Page::read(page::METHODS)?;
         let (mut readme, mut plots) = (Page::read(page::README)?, Vec::new());
         let signed = |table| Outcome::Ok(format!("{table}\n{}", results.text(MACHINE)?));
         for part in (self.render)(&results)? {
             match part {
-                Part::Table(table) => benchmarks.set_region(self.name, &signed(table)?)?,
+                Part::Table(table) => tables.set_region(self.name, &signed(table)?)?,
                 Part::Internal(table) => methods.set_region(self.name, &signed(table)?)?,
                 Part::Headline(row) => readme.set_row(&row)?,
                 Part::Caption(text) => readme.set_region("caption", &text)?,
@@ -62,7 +62,7 @@ impl Table {
         for (name, svg) in plots {
             fs::write(format!("docs/pictures/{name}.svg"), svg)?;
         }
-        benchmarks.write()?;
+        tables.write()?;
         methods.write()?;
         readme.write()?;
         println!("wrote the table `{}`", self.name);

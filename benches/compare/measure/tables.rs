@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn every_table_has_a_region_and_known_programs() {
         let page = concat!(
-            include_str!("../../../docs/BENCHMARKS.md"),
+            include_str!("../../../docs/reference/RESULTS.md"),
             include_str!("../../README.md")
         );
         for table in ALL {

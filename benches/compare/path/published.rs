@@ -1,4 +1,4 @@
-//! The plans behind docs/BENCHMARKS.md, and the plan of random paths.
+//! The plans behind docs/reference/RESULTS.md, and the plan of random paths.
 
 use aqueduct_testkit::random::Random;
 

@@ -1,5 +1,5 @@
 //! The only differences from kernel TCP that the test accepts. Each comes from a row of
-//! docs/SEMANTICS.md, section 3, and the test checks that aqueduct does what that row says.
+//! docs/SEMANTICS.md, "Calls and sockets", and the test checks that aqueduct does what that row says.
 
 use std::fmt;
 
@@ -86,8 +86,10 @@ impl fmt::Display for Counts {
 #[test]
 fn every_known_difference_from_tcp_is_documented() {
     let manual = include_str!("../../../docs/SEMANTICS.md");
-    let (_, rest) = manual.split_once("\n## 3. ").expect("section 3");
-    let (section, _) = rest.split_once("\n## 4. ").expect("section 4");
+    let (_, rest) = manual
+        .split_once("\n## Calls and sockets")
+        .expect("the section");
+    let (section, _) = rest.split_once("\n## ").expect("a later section");
     for (_, row, _) in DECLARED {
         assert!(section.contains(&format!("\n| {row} |")), "{row}");
     }

@@ -11,7 +11,7 @@ const COVERAGE: &str = "tests/COVERAGE.md";
 /// Each page, and the first heading of its tables whose rows need a test.
 const PAGES: [(&str, &str); 2] = [
     ("docs/LIMITS.md", "Resource"),
-    ("docs/SEMANTICS.md", "Situation"),
+    ("docs/spec/BEHAVIOR.md", "Situation"),
 ];
 
 /// The first heading of the tables of internal bounds. Their counterparts are in the source.

@@ -32,14 +32,13 @@ pub(super) const ENCRYPTED: Table = Table {
 struct Workload(&'static str, &'static str, &'static str, Better);
 
 const BULK: Workload = Workload("Bulk, veth, MB/s", "veth", "MB/s", Higher);
-const BULK_CPU: Workload = Workload("Its CPU time, s/GiB", "veth", "CPU s/GiB", Lower);
+const BULK_CPU: Workload = Workload("Bulk, veth, CPU s/GiB", "veth", "CPU s/GiB", Lower);
 const RTT: Workload = Workload(
     "64 B round trip, loopback, µs",
     "ping-pong",
     "p50 us",
     Lower,
 );
-const ECHO: Workload = Workload("The same, 64", "echo-64", "a second", Higher);
 const CONNECTS: Workload = Workload("Sequential connects/s", "connects", "a second", Higher);
 const IDLE: Workload = Workload(
     "Server bytes per idle connection",
@@ -62,31 +61,31 @@ const PLAINTEXT_ROWS: &[(Workload, Pair)] = &[
     (BULK, BLOCKING),
     (BULK_CPU, BLOCKING),
     (Workload("A download on tokio, CPU s/GiB", "downloads-1", "CPU s/GiB", Lower), TOKIO),
-    (Workload("The same with a thread for each connection", "downloads-1", "CPU s/GiB", Lower), BLOCKING),
-    (Workload("The same on mio", "downloads-1", "CPU s/GiB", Lower), MIO),
+    (Workload("A download on blocking threads, CPU s/GiB", "downloads-1", "CPU s/GiB", Lower), BLOCKING),
+    (Workload("A download on mio, CPU s/GiB", "downloads-1", "CPU s/GiB", Lower), MIO),
     (Workload("16 downloads at once on tokio, CPU s/GiB", "downloads-16", "CPU s/GiB", Lower), TOKIO),
     (RTT, BLOCKING),
-    (Workload("The same without busy polling", "ping-pong", "p50 us", Lower), NO_SPIN),
+    (Workload("64 B round trip without busy polling, µs", "ping-pong", "p50 us", Lower), NO_SPIN),
     (Workload("Round trip with one CPU busy, µs", "busy-ping-pong", "p50 us", Lower), BLOCKING),
-    (Workload("Its p99", "busy-ping-pong", "p99 us", Lower), BLOCKING),
-    (Workload("The same on tokio, µs", "busy-ping-pong", "p50 us", Lower), TOKIO),
-    (Workload("Its p99", "busy-ping-pong", "p99 us", Lower), TOKIO),
-    (Workload("Echoes/s with a thread for each connection, 1 connection", "echo-1", "a second", Higher), BLOCKING),
-    (Workload("The same, 2", "echo-2", "a second", Higher), BLOCKING),
-    (Workload("The same, 16", "echo-16", "a second", Higher), BLOCKING),
+    (Workload("Round trip with one CPU busy, p99 in µs", "busy-ping-pong", "p99 us", Lower), BLOCKING),
+    (Workload("tokio round trip with one CPU busy, µs", "busy-ping-pong", "p50 us", Lower), TOKIO),
+    (Workload("tokio round trip with one CPU busy, p99 in µs", "busy-ping-pong", "p99 us", Lower), TOKIO),
+    (Workload("Blocking echoes/s, 1 connection", "echo-1", "a second", Higher), BLOCKING),
+    (Workload("Blocking echoes/s, 2 connections", "echo-2", "a second", Higher), BLOCKING),
+    (Workload("Blocking echoes/s, 16 connections", "echo-16", "a second", Higher), BLOCKING),
     (Workload("tokio echoes/s, 1 connection", "echo-1", "a second", Higher), TOKIO),
-    (Workload("The same, 2", "echo-2", "a second", Higher), TOKIO),
-    (Workload("The same, 16", "echo-16", "a second", Higher), TOKIO),
-    (ECHO, TOKIO),
-    (Workload("The same, 1,000", "echo-1000", "a second", Higher), TOKIO),
-    (Workload("The same, 10,000", "echo-10000", "a second", Higher), TOKIO),
-    (Workload("With the usual socket buffer, 1,000", "echo-1000", "a second", Higher), USUAL_BUFFER),
-    (Workload("With the usual socket buffer, 10,000", "echo-10000", "a second", Higher), USUAL_BUFFER),
+    (Workload("tokio echoes/s, 2 connections", "echo-2", "a second", Higher), TOKIO),
+    (Workload("tokio echoes/s, 16 connections", "echo-16", "a second", Higher), TOKIO),
+    (Workload("tokio echoes/s, 64 connections", "echo-64", "a second", Higher), TOKIO),
+    (Workload("tokio echoes/s, 1,000 connections", "echo-1000", "a second", Higher), TOKIO),
+    (Workload("tokio echoes/s, 10,000 connections", "echo-10000", "a second", Higher), TOKIO),
+    (Workload("tokio echoes/s, 1,000 connections, usual buffer", "echo-1000", "a second", Higher), USUAL_BUFFER),
+    (Workload("tokio echoes/s, 10,000 connections, usual buffer", "echo-10000", "a second", Higher), USUAL_BUFFER),
     (Workload("mio echoes/s, 64 connections", "echo-64", "a second", Higher), MIO),
     (Workload("axum requests/s, 64 connections", "http", "a second", Higher), TOKIO),
     (Workload("tokio RPC of 100 B or bare frames on TCP, CPU µs", "calls-1", "CPU us", Lower), RPC),
-    (Workload("The same, 64 callers", "calls-64", "CPU us", Lower), RPC),
-    (Workload("The same, one caller and 4 MiB", "large-calls", "CPU us", Lower), RPC),
+    (Workload("RPC of 100 B, 64 callers, CPU µs", "calls-64", "CPU us", Lower), RPC),
+    (Workload("RPC of 4 MiB, one caller, CPU µs", "large-calls", "CPU us", Lower), RPC),
     (Workload("CPU µs per request at 1,000/s", "paced-1000", "CPU us", Lower), BLOCKING),
     (Workload("CPU µs per 20 B write", "small-writes", "CPU us", Lower), BLOCKING),
     (Workload("128 processes upload, CPU s/GiB", "incast", "CPU s/GiB", Lower), BLOCKING),
@@ -101,7 +100,7 @@ const ENCRYPTED_ROWS: &[(Workload, Pair)] = &[
     (BULK_CPU, [SECURE, TLS]),
     (RTT, [SECURE, TLS]),
     (Workload("Sequential connects/s, full handshakes", "connects", "a second", Higher), [SECURE, TLS]),
-    (Workload("The same with `Security::new`", "connects", "a second", Higher), [PINNED, TLS]),
+    (Workload("Sequential connects/s with `Security::new`", "connects", "a second", Higher), [PINNED, TLS]),
     (Workload("Connects/s if TLS resumes its sessions", "connects", "a second", Higher), [SECURE, RESUMED]),
     (IDLE, [SECURE, TLS]),
 ];
@@ -161,12 +160,8 @@ fn plaintext(results: &Results) -> Outcome<Vec<Part>> {
         let ratio = better.ratio(&ours, &tcp);
         rows.push(row(label, [ours.short(), tcp.short(), ratio]));
     }
-    let [ours, tcp] = TOKIO.map(|variant| ECHO.figure(results, variant));
-    let label = "Echoes/s with tokio: veth, 64 connections, plaintext";
-    Ok(vec![
-        Part::table(&["Plaintext", "aqueduct", "TCP", "Ratio"], &rows),
-        Part::Headline(row(label, [&ours?.short(), &tcp?.short(), "", ""])),
-    ])
+    let head = ["Plaintext", "aqueduct", "TCP", "Ratio"];
+    Ok(vec![Part::table(&head, &rows)])
 }
 
 fn encrypted(results: &Results) -> Outcome<Vec<Part>> {
@@ -189,11 +184,5 @@ fn encrypted(results: &Results) -> Outcome<Vec<Part>> {
         "Ratio to TLS",
         "To quinn",
     ];
-    let [ours, tls] = [SECURE, TLS].map(|variant| BULK.figure(results, variant));
-    let quinn = BULK.quinn(results)?.short();
-    let headline = row(
-        "MB/s of a transfer: veth",
-        [&ours?.short(), &tls?.short(), &quinn, ""],
-    );
-    Ok(vec![Part::table(&head, &rows), Part::Headline(headline)])
+    Ok(vec![Part::table(&head, &rows)])
 }

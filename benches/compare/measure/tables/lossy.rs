@@ -154,13 +154,17 @@ const DATA_LOSS_ROWS: &[(&str, &str, &str)] = &[
         "Mbit/s",
     ),
     ("Echo of 200 B, p99 in ms", ECHOES_UP, "p99 echo, ms"),
-    ("Its bytes sent", ECHOES_UP, "Bytes per message"),
+    ("Echo of 200 B, bytes sent", ECHOES_UP, "Bytes per message"),
     (
         "Response of 100 kB, median in ms",
         RESPONSES_DOWN,
         "Median echo, ms",
     ),
-    ("Its bytes sent", RESPONSES_DOWN, "Bytes per message"),
+    (
+        "Response of 100 kB, bytes sent",
+        RESPONSES_DOWN,
+        "Bytes per message",
+    ),
 ];
 
 fn data_loss(results: &Results) -> Outcome<Vec<Part>> {

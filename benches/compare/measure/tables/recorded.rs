@@ -30,10 +30,10 @@ const GROUPS: [&str; 2] = ["As recorded", "With added loss"];
 #[rustfmt::skip]
 const PATHS: &[(&str, &str)] = &[
     ("AT&T LTE, driving; 40 ms, 750 kB", "--down-capacity @/ATT-LTE-driving-2016.down --up-capacity @/ATT-LTE-driving-2016.up --delay 20ms --queue 750kb"),
-    ("Its uplink; 40 ms, 150 kB", "--down-capacity @/ATT-LTE-driving-2016.up --up-capacity @/ATT-LTE-driving-2016.down --delay 20ms --queue 150kb"),
+    ("AT&T LTE uplink; 40 ms, 150 kB", "--down-capacity @/ATT-LTE-driving-2016.up --up-capacity @/ATT-LTE-driving-2016.down --delay 20ms --queue 150kb"),
     ("T-Mobile LTE; 40 ms, 750 kB", "--down-capacity @/TMobile-LTE-short.down --up-capacity @/TMobile-LTE-short.up --delay 20ms --queue 750kb"),
     ("Verizon LTE; 40 ms, 150 kB", "--down-capacity @/Verizon-LTE-short.down --up-capacity @/Verizon-LTE-short.up --delay 20ms --queue 150kb"),
-    ("The same with 1% loss; 80 ms, 750 kB", "--down-capacity @/Verizon-LTE-short.down --up-capacity @/Verizon-LTE-short.up --delay 40ms --queue 750kb --loss 1%"),
+    ("Verizon LTE with 1% loss; 80 ms, 750 kB", "--down-capacity @/Verizon-LTE-short.down --up-capacity @/Verizon-LTE-short.up --delay 40ms --queue 750kb --loss 1%"),
     ("T-Mobile UMTS, driving; 80 ms, 300 kB", "--down-capacity @/TMobile-UMTS-driving.down --up-capacity @/TMobile-UMTS-driving.up --delay 40ms --queue 300kb"),
     ("Verizon EV-DO, driving; 80 ms, 150 kB", "--down-capacity @/Verizon-EVDO-driving.down --up-capacity @/Verizon-EVDO-driving.up --delay 40ms --queue 150kb"),
     ("Starlink with 0.5% loss; recorded RTT, 750 kB", "--capacity @/starlink.capacity --delays @/starlink.delays --queue 750kb --down-loss 0.5%"),
@@ -81,7 +81,7 @@ fn recorded(results: &Results) -> Outcome<Vec<Part>> {
         "Goodput",
         "p95 queuing delay",
         "CUBIC's goodput",
-        "Its delay",
+        "CUBIC's delay",
     ];
     let (name, svg) = (TABLE.name, plot::recorded(&panels)?);
     Ok(vec![Part::table(&head, &rows), Part::Plot { name, svg }])

@@ -30,9 +30,9 @@ const WORKLOADS: &[(&str, &str)] = &[
     ("distinct", "Distinct keys"),
     ("one-key", "One key"),
     ("leased", "Keys with leases"),
-    ("leased-distant", "The same at 40 ms"),
+    ("leased-distant", "Keys with leases at 40 ms"),
     ("lossy", "Distinct keys at 40 ms and 2% loss"),
-    ("lossy-large", "The same with values of 100 kB"),
+    ("lossy-large", "Values of 100 kB at 40 ms and 2% loss"),
 ];
 
 fn etcd(results: &Results) -> Outcome<Vec<Part>> {
@@ -63,7 +63,7 @@ pub(super) const CHAIN: Table = Table {
 const COMPARISONS: &[(&str, &str, [&str; 2])] = &[
     ("Writes, 64 clients", "writes, 64 clients", ["chain", "Raft"]),
     ("Writes, one client", "writes, 1 client", ["chain", "Raft"]),
-    ("The same at 10 ms RTT", "writes, 10 ms RTT", ["chain", "Raft"]),
+    ("Writes, one client, 10 ms RTT", "writes, 10 ms RTT", ["chain", "Raft"]),
     ("Linearizable reads at 10 ms RTT", "reads, 10 ms RTT", ["chain, any replica", "Raft"]),
     ("1 kB reads at any replica, relative to the tail", "1 kB reads, 20 Mbit/s each", ["chain, any replica", "chain"]),
 ];
