@@ -93,9 +93,8 @@ fn listen(runtime: &tokio::runtime::Runtime) -> io::Result<[SocketAddr; 2]> {
     let stock = EndpointConfig::new().with_socket_buffer(STOCK_BUFFER);
     let builder = Endpoint::builder().endpoint_config(stock.clone());
     let threads = builder.bind("127.0.0.1:0")?.listen()?;
-    let builder = Endpoint::builder().endpoint_config(stock);
-    let endpoint = aqueduct::tokio::Endpoint::bind_with("127.0.0.1:0", builder);
-    let tasks = runtime.block_on(endpoint)?.listen()?;
+    let builder = aqueduct::tokio::Endpoint::builder().endpoint_config(stock);
+    let tasks = runtime.block_on(builder.bind("127.0.0.1:0"))?.listen()?;
     let addresses = [threads.local_addr()?, tasks.local_addr()?];
     thread::spawn(move || {
         loop {

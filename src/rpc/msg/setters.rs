@@ -4,7 +4,7 @@
 /// argument to the field's type.
 macro_rules! setters {
     ($($method:ident($field:ident: $type:ty) $(=> $convert:path)?;)*) => {$(
-        #[doc = concat!("Sets [`", stringify!($field), "`](Self::", stringify!($field), ").")]
+        #[doc = concat!("Sets [`", stringify!($field), "`](field@Self::", stringify!($field), ").")]
         #[must_use]
         pub fn $method(mut self, $field: $type) -> Self {
             $(let $field = $convert($field);)?
