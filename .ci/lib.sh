@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 root=$PWD
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/aqueduct-ci
 export PATH=$PATH:$tools/bin
-export AQUEDUCT_REQUIRE_ALL=1 CARGO_TERM_COLOR=never CARGO_TARGET_DIR=$root/target
+export AQUEDUCT_REQUIRE_ALL=1 CARGO_TERM_COLOR=never CARGO_TARGET_DIR=$root/${AQUEDUCT_CI_TARGET:-target}
 if [ -n "${CI:-}" ]; then
     # A one-time build gains nothing from it.
     export CARGO_INCREMENTAL=0
