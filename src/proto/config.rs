@@ -710,7 +710,7 @@ impl Config {
     }
 
     /// Sets whether a blocked call busy-polls before sleeping. The default is
-    /// [`BusyPoll::Adaptive`]. Async calls and the simulator ignore it.
+    /// [`BusyPoll::Adaptive`]. It has an effect only on Linux, and not on async calls or in the simulator.
     #[must_use]
     pub fn with_busy_poll(mut self, busy_poll: BusyPoll) -> Self {
         self.busy_poll = busy_poll;

@@ -4,7 +4,7 @@
 ///
 /// Waking a thread can take 40 µs in a virtual machine, which dominates a short exchange. Busy
 /// polling avoids that at the cost of CPU time. One wait spins for at most 50 µs, so idle
-/// connections cost nothing. Async calls never busy-poll.
+/// connections cost nothing. Only blocking calls on Linux busy-poll.
 ///
 /// The environment variable `AQUEDUCT_BUSY_POLL` (`off`, `adaptive` or `always`) overrides this
 /// setting.
