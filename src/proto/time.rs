@@ -22,8 +22,8 @@ const MILLISECOND: u64 = 1_000_000;
 /// All arithmetic saturates: an instant never wraps, and no instant lies before the origin.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::time::Time;
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::time::Time;
 /// use std::time::Duration;
 ///
 /// let start = Time::from_nanos(5);
@@ -226,7 +226,7 @@ pub enum Timer {
     /// Incoming data stopped mid-transfer. A probe checks that the peer still has this side's
     /// current address.
     Silence,
-    /// The connection has been idle for a while, and releases its spare memory.
+    /// The connection has been idle for a while, and releases its unused memory.
     Rest,
 }
 

@@ -21,8 +21,8 @@ use crate::limits::{ACK_RANGES_ENCODE_MAX, COOKIE_BYTES_MAX, SYN_BYTES};
 /// SYN, or parts in the wrong order, are bugs in the caller and panic in debug builds.
 ///
 /// ```
-/// # use aqueduct_proto as aqueduct;
-/// use aqueduct::wire::{
+/// # mod aqueduct { pub use {aqueduct_proto::*, aqueduct_proto as protocol}; }
+/// use aqueduct::protocol::wire::{
 ///     AckFields, ConnectionId, Kind, Offset, PacketBuilder, PacketNumber, Window,
 /// };
 ///
@@ -189,8 +189,8 @@ impl<'b> PacketBuilder<'b> {
         // If the first range was too long to encode in full, omit the lower ranges, because each
         // gap is measured from the start of the range above it.
         if ranges.size_hint().1 != Some(0) && is_whole {
-            let spare = self.room().saturating_sub(ecn_len + reserve);
-            let count = encode_ranges(&mut self.buffer[self.len..][..spare], *top.start(), ranges);
+            let room = self.room().saturating_sub(ecn_len + reserve);
+            let count = encode_ranges(&mut self.buffer[self.len..][..room], *top.start(), ranges);
             self.extend_header(usize::from(count) * RANGE_LEN);
             self.buffer[block_at + 6] = count;
         }

@@ -1,4 +1,4 @@
-//! RPC over simulated networks (docs/RPC.md): small calls are not delayed by bulk calls, and
+//! RPC over simulated networks (docs/cluster/RPC.md): small calls are not delayed by bulk calls, and
 //! cancellation reaches the handler.
 
 use std::cell::RefCell;
@@ -7,10 +7,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aqueduct::config::Config;
-use aqueduct::connection::ReadError;
 use aqueduct::msg::{Event, Ext, Hello, Role, Session};
+use aqueduct::protocol::connection::ReadError;
+use aqueduct::protocol::time::Time;
 use aqueduct::sim::{App, Io, Link, Sim, seeds};
-use aqueduct::time::Time;
 use aqueduct_testkit::statistics::percentile;
 use aqueduct_testkit::tier;
 use bytes::Bytes;

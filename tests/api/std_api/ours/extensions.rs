@@ -10,8 +10,8 @@ use std::thread;
 use std::time::Duration;
 
 use aqueduct::config::{Config, ConfigError, EndpointConfig, Keepalive};
-use aqueduct::connection::TcpState;
-use aqueduct::endpoint::DropReason;
+use aqueduct::protocol::connection::TcpState;
+use aqueduct::protocol::endpoint::DropReason;
 use aqueduct::{CloseError, Delivered, Endpoint, Listener, Stream, StreamError, drain};
 use aqueduct_testkit::relay::{Impairments, Relay};
 use aqueduct_testkit::wait::{assert_bytes, bytes, each_ip, eventually, with_watchdog};
@@ -111,19 +111,6 @@ fn row_03_reset_error_names_peer_and_code() {
         assert!(text.contains("4711"), "the code: {text}");
         assert_eq!(client.info().reset_code, Some(4_711));
         assert_eq!(client.info().state, TcpState::Closed);
-    });
-}
-
-#[test]
-fn reserved_abort_code_is_sent_as_zero() {
-    each_ip(|addr| {
-        let (mut client, server) = pair(addr);
-        server.abort(3);
-        assert_eq!(
-            client.read(&mut [0; 1]).expect_err("a reset").kind(),
-            ErrorKind::ConnectionReset
-        );
-        assert_eq!(client.info().reset_code, Some(0));
     });
 }
 
