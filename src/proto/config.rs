@@ -638,9 +638,9 @@ impl Config {
     /// | 20 kB | About 1.4 |
     /// | 1 MB or more | About 1.15, and less for a transfer of many round trips |
     ///
-    /// Repair pauses above 15% loss, not counting outages, and while the path is congested. A new
-    /// connection starts from the loss that earlier ones to the same peer have seen, so its handshake and
-    /// first request are protected too.
+    /// Repair pauses above 15% loss, or above 45% if the loss is known to be random. Outages do not
+    /// count. It also pauses while the path is congested. A new connection starts from the loss that
+    /// earlier ones to the same peer have seen, so its handshake and first request are protected too.
     #[must_use]
     pub fn with_fec(mut self, fec: bool) -> Self {
         self.fec = fec;

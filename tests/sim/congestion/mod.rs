@@ -10,6 +10,7 @@ mod completion_time;
 mod cubic;
 mod data_loss;
 mod default_controller;
+mod fade;
 mod fairness;
 mod harness;
 mod harness_checks;

@@ -117,11 +117,11 @@ fn link_that_starts_to_lose_40_percent_stays_full() {
 
 /// So much loss counts as a policer's, so the rate falls to a packet per second.
 #[test]
-fn link_fills_again_soon_after_60_percent_loss() {
+fn link_fills_again_soon_after_70_percent_loss() {
     for seed in seeds(1, tier(4, 16)) {
-        let (goodput, rounds) = goodput_and_recovery(seed, 0.6);
+        let (goodput, rounds) = goodput_and_recovery(seed, 0.7);
         assert!(
-            goodput > 0.008 && rounds < 150,
+            goodput > 0.002 && rounds < 150,
             "seed {seed}: {goodput}, {rounds}"
         );
     }

@@ -197,6 +197,20 @@ fn fec_cuts_tail_latency_of_small_messages() {
 }
 
 #[test]
+fn heavy_loss_is_repaired_only_if_it_is_known_to_be_random() {
+    let run = Run {
+        is_one_way: true,
+        ..Run::new(200, 20, 0.25)
+    };
+    let [with, without] = [run.run(), run.without_fec(0).run()];
+    assert!(2 * with.p95 < without.p95, "{with:?}, {without:?}");
+    // Without lost ACKs, the same loss could be that of a policer.
+    let loss = [0.25, 0.0].map(Loss::random);
+    let unexplained = Run { loss, ..run }.run();
+    assert!(unexplained.overhead() < 0.2, "{unexplained:?}");
+}
+
+#[test]
 fn only_the_direction_that_loses_packets_gets_repair() {
     let [up, down] = [[0.05, 0.0], [0.0, 0.05]].map(|loss| {
         let mut run = Run::new(200, 20, 0.0);

@@ -5,7 +5,7 @@
 //! the sending rate. There are two ways in which slowing down proves to have been in vain:
 //!
 //! * **The loss stays the same**, although the flow sends less than the path has delivered during the
-//!   fade, and no queue shows. A policer would pass all of that. The loss is then random. If ACKs are
+//!   fade, and no queue stands. A policer would pass all of that. The loss is then random. If ACKs are
 //!   lost as often as data, that shows it without any slowing down.
 //! * **The loss ends**, and leaves the flow far below the rate that the path has delivered before.
 //!
@@ -13,7 +13,7 @@
 //! waste of a Startup. Its loss keeps changing, so each change calls for stronger evidence. The
 //! earlier rate also justifies only one Startup.
 //!
-//! Tests: `rate_returns_within_a_second_of_a_fade`, `link_stays_full_during_a_fade`,
+//! Tests: `rate_returns_within_seconds_of_a_fade`, `link_stays_full_during_a_fade`,
 //! `flows_behind_a_policer_send_little_more_than_it_passes`.
 
 use std::mem::take;
@@ -38,12 +38,12 @@ const SIMILAR_DEVIATIONS: f64 = 3.0;
 const RANDOM_MIN: f64 = 0.3;
 /// Slowing down is no evidence above this rate of loss. Flows that start together behind a narrow
 /// policer lose more for seconds, however slowly each of them sends.
-const SLOWED_MAX: f64 = 0.65;
+const SLOWED_MAX: f64 = 0.62;
 /// The flow has slowed down enough when it sends one of these fractions of the fade's best delivery
 /// rate. The first applies after a second of light loss, and each change of the loss moves on by one.
-const SLOWED: [f64; 4] = [0.7, 0.5, 0.25, 0.125];
+const SLOWED: [f64; 3] = [0.5, 0.25, 0.125];
 /// A new flow has seen no light loss, and starts with this index.
-const FIRST_DOUBT: usize = 2;
+const FIRST_DOUBT: usize = 1;
 /// Lost ACKs are evidence if they have this many gaps, and this fraction of the data's loss rate.
 const ACK_GAPS_MIN: f64 = 4.0;
 const ACK_LOSS_MIN: f64 = 0.7;
@@ -169,7 +169,7 @@ impl FadeDetector {
         let mtu = float(mtu);
         self.measure_usual_rate(round, mtu);
         if let Some(fade) = self.fade.take_if(|it| it.has_ended(round, mtu)) {
-            return self.end(&fade, round);
+            return self.end(&fade);
         }
         self.sample.add(round);
         self.sample_acks = self.sample_acks.blend(1.0, round.acks);
@@ -198,7 +198,7 @@ impl FadeDetector {
             && excess > Some(-SIMILAR_DEVIATIONS / 2.0)
             && loss <= SLOWED_MAX;
         let is_shown_by_acks = !round.is_explained(loss) && fade.loses_as_many_acks();
-        if loss < RANDOM_MIN || round.has_queue || !(has_slowed_in_vain || is_shown_by_acks) {
+        if loss < RANDOM_MIN || round.has_standing_queue || !(has_slowed_in_vain || is_shown_by_acks) {
             return None;
         }
         self.doubt = SLOWED.len();
@@ -222,10 +222,9 @@ impl FadeDetector {
         }
     }
 
-    fn end(&mut self, fade: &Fade, round: &Round) -> Option<Finding> {
+    fn end(&mut self, fade: &Fade) -> Option<Finding> {
         let slow = (LEFT_SLOW * self.usual_rate).max(slowed(self.doubt) * fade.best_rate);
-        // Behind a queue, the flow is slow because others have filled the link.
-        let is_slow = fade.relief.sending_rate() < slow && !round.has_queue;
+        let is_slow = fade.relief.sending_rate() < slow;
         *self = FadeDetector {
             usual_rate: if is_slow { 0.0 } else { self.usual_rate },
             doubt: self.doubt.saturating_add(1),
