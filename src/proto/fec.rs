@@ -2,7 +2,7 @@
 //!
 //! A *block* is a range of the stream. A block that fits in one packet is protected by sending
 //! copies of it, and a longer one by the code of `sparse.rs`. Small messages share the repair
-//! packets of `sliding.rs`. `schedule.rs` decides what to send, and `spare.rs` whether it fits.
+//! packets of `sliding.rs`. `schedule.rs` decides what to send, and `budget.rs` whether it fits.
 //!
 //! Repair does not wait until the controller has evidence of random loss. Messages rarely give such
 //! evidence, so their tail latency would rise.
@@ -17,21 +17,21 @@
 //!   before it stops. It tries again less and less often.
 //! * A series of very short connections underestimates the loss, and so gets fewer copies.
 
+mod budget;
 mod format;
 mod redundancy;
 mod restorer;
 mod schedule;
 pub(crate) mod sliding;
-mod spare;
 pub(crate) mod sparse;
 
 use std::time::Duration;
 
+pub(crate) use budget::{Budget, Load};
 pub(crate) use redundancy::{is_repairable, repair_packets};
 pub(crate) use restorer::{Incoming, Restorer};
 pub(crate) use schedule::{Due, Flight, Schedule};
 pub(crate) use sliding::{SlidingDecoder, SlidingRepair};
-pub(crate) use spare::{Load, Spare};
 
 /// The minimum RTT for FEC. Below it, a retransmission is about as fast, and loss is usually caused
 /// by congestion.

@@ -104,11 +104,11 @@ pub(super) struct Network {
     pub(super) balancers: Vec<Balancer>,
     filters: Vec<Filter>,
     outputs: Vec<LinkOutput>,
-    spare: Vec<Vec<u8>>,
+    free_buffers: Vec<Vec<u8>>,
 }
 
 /// The most buffers kept for reuse. More datagrams than this are rarely in flight.
-const SPARE_MAX: usize = 4_096;
+const FREE_BUFFERS_MAX: usize = 4_096;
 
 impl Network {
     pub(super) fn new(seed: u64) -> Self {
@@ -125,7 +125,7 @@ impl Network {
             balancers: Vec::new(),
             filters: Vec::new(),
             outputs: Vec::new(),
-            spare: Vec::new(),
+            free_buffers: Vec::new(),
         }
     }
 
@@ -250,7 +250,7 @@ impl Network {
     }
 
     fn copy(&mut self, bytes: &[u8]) -> Vec<u8> {
-        let mut copy = self.spare.pop().unwrap_or_default();
+        let mut copy = self.free_buffers.pop().unwrap_or_default();
         copy.clear();
         copy.extend_from_slice(bytes);
         copy
@@ -258,8 +258,8 @@ impl Network {
 
     /// Keeps a datagram's buffer for reuse.
     pub(super) fn recycle(&mut self, bytes: Vec<u8>) {
-        if self.spare.len() < SPARE_MAX {
-            self.spare.push(bytes);
+        if self.free_buffers.len() < FREE_BUFFERS_MAX {
+            self.free_buffers.push(bytes);
         }
     }
 

@@ -16,7 +16,7 @@ const SUMMED_PACKETS_MAX: u16 = 1_024;
 /// The loss rate was measured over about this many packets.
 const MEASURED_PACKETS: f64 = 750.0;
 /// With as many cells as missing symbols, some cells would depend on the others.
-const SPARE_CELLS: usize = 4;
+const EXTRA_CELLS: usize = 4;
 
 /// Returns whether repair can help at the rate `loss`, if up to the rate `random` is known to be random.
 pub(crate) fn is_repairable(loss: f64, random: f64) -> bool {
@@ -50,7 +50,7 @@ pub(super) fn sparse_cells(len: usize, room: usize, loss: f64) -> usize {
     if let Ok(packets @ ..=SUMMED_PACKETS_MAX) = u16::try_from(packets) {
         match usize::from(repair_packets(packets, loss)) * symbols {
             0 => return 0,
-            missing @ ..=ELIMINATED_MAX => return missing + SPARE_CELLS,
+            missing @ ..=ELIMINATED_MAX => return missing + EXTRA_CELLS,
             _ => {}
         }
     }

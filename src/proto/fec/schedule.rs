@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::format::{self, HEADER_BYTES, MARK, NOTICE, copy_payload};
 use super::redundancy::sparse_cells;
 use super::sparse::{CELLS_MAX, SparseRepair};
-use super::{SlidingRepair, Spare, repair_packets};
+use super::{Budget, SlidingRepair, repair_packets};
 use crate::limits::REPAIR_BLOCK_BYTES_MAX;
 use crate::range_set::RangeSet;
 use crate::stream::SendBuffer;
@@ -109,7 +109,7 @@ pub(crate) struct Schedule {
     /// The retransmissions of unprotected data that have no copy yet.
     uncopied: RangeSet,
     has_announced: bool,
-    pub(crate) spare: Spare,
+    pub(crate) budget: Budget,
     fin_copies: u16,
     key: u16,
     timeouts: u32,

@@ -51,7 +51,7 @@ impl Connection {
             self.buffers.tune_sender(self.send_conditions());
             if let Some(schedule) = self.buffers.fec.active_schedule() {
                 let latest = self.recovery.rtt().latest().unwrap_or_default();
-                schedule.spare.on_rtt(latest.saturating_sub(delay));
+                schedule.budget.on_rtt(latest.saturating_sub(delay));
             }
             if self.recovery.has_measured_pause() {
                 if timeouts > 0 {

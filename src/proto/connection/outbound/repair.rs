@@ -40,7 +40,7 @@ impl Connection {
         }
         if !is_idle
             || !is_repairable(flight.loss, self.recovery.random_loss())
-            || self.recovery.bytes_in_flight() > schedule.spare.limit()
+            || self.recovery.bytes_in_flight() > schedule.budget.limit()
         {
             return None;
         }
@@ -77,7 +77,7 @@ impl Connection {
         match (plan, self.recovery.rtt().min_rtt()) {
             (Plan::Lost, _) => schedule.on_retransmitted(data),
             (Plan::New, Some(min_rtt)) if data.end == self.buffers.sender.end() => {
-                schedule.spare.on_message(Load {
+                schedule.budget.on_message(Load {
                     now,
                     wants_repair: self.recovery.loss_rate().is_some(),
                     delivered: self.recovery.bytes_delivered(),

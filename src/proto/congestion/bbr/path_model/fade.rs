@@ -198,7 +198,10 @@ impl FadeDetector {
             && excess > Some(-SIMILAR_DEVIATIONS / 2.0)
             && loss <= SLOWED_MAX;
         let is_shown_by_acks = !round.is_explained(loss) && fade.loses_as_many_acks();
-        if loss < RANDOM_MIN || round.has_standing_queue || !(has_slowed_in_vain || is_shown_by_acks) {
+        if loss < RANDOM_MIN
+            || round.has_standing_queue
+            || !(has_slowed_in_vain || is_shown_by_acks)
+        {
             return None;
         }
         self.doubt = SLOWED.len();

@@ -43,7 +43,7 @@ pub(crate) struct Load {
 
 /// What the RTT has shown about the capacity that the data leaves.
 #[derive(Debug, Default)]
-pub(crate) struct Spare {
+pub(crate) struct Budget {
     period: Option<Period>,
     /// When the latest message was sent.
     message_at: Time,
@@ -78,7 +78,7 @@ struct Period {
     lowest_rtt: Duration,
 }
 
-impl Spare {
+impl Budget {
     /// Records an RTT sample without its ACK delay.
     pub(crate) fn on_rtt(&mut self, rtt: Duration) {
         let step = rtt.abs_diff(self.latest.replace(rtt).unwrap_or(rtt));
@@ -139,16 +139,16 @@ mod tests {
 
     /// Sends ten messages of 100 bytes in each round trip, and returns the limit after each round trip.
     fn limits(rtts: u32, queue: impl Fn(u32, u64) -> Duration) -> Vec<u64> {
-        let (mut spare, mut limits) = (Spare::default(), Vec::new());
+        let (mut budget, mut limits) = (Budget::default(), Vec::new());
         for index in 0..=10 * rtts {
-            spare.on_rtt(RTT + queue(index, spare.limit()));
-            spare.on_message(Load {
+            budget.on_rtt(RTT + queue(index, budget.limit()));
+            budget.on_message(Load {
                 now: Time::ZERO + RTT / 10 * index,
                 wants_repair: true,
                 delivered: 100 * u64::from(index),
                 min_rtt: RTT,
             });
-            limits.extend((index % 10 == 0).then(|| spare.limit()));
+            limits.extend((index % 10 == 0).then(|| budget.limit()));
         }
         limits
     }
