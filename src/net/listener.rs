@@ -18,7 +18,7 @@ use crate::monitor::{Direction, Monitor};
 #[cfg(feature = "_tasks")]
 use crate::runtime::WakerSlot;
 use crate::runtime::sys::{Mutex, lock};
-use crate::runtime::{self, Backlog, Limit, OwnedConnection, Shard};
+use crate::runtime::{self, Backlog, OwnedConnection, Shard};
 
 /// A server socket, like `std::net::TcpListener`. All its streams share one UDP socket.
 ///
@@ -173,14 +173,8 @@ impl Listener {
     pub fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         let (listening, backlog) = (&*self.listening, &self.listening.backlog);
         listening.check_process()?;
-        // A thread can drive only one event loop, so the accepting thread drives none if the
-        // listener has several shards.
-        let sole_shard = match &listening.parts[..] {
-            [(sole_shard, _)] => Some(sole_shard),
-            _ => None,
-        };
         let (owner, was_full) = backlog
-            .accept(sole_shard, Limit::Never)
+            .accept()
             .map_err(|blocked| blocked_error(listening.local(), blocked))?;
         if was_full {
             listening.shards().for_each(|shard| shard.resume(backlog));
@@ -203,7 +197,6 @@ impl Listener {
     ) -> Poll<io::Result<(Stream, SocketAddr)>> {
         let (listening, backlog) = (&*self.listening, &self.listening.backlog);
         listening.check_process()?;
-        listening.shards().for_each(|shard| shard.expect_tasks());
         let (owner, was_full) = ready!(backlog.poll_accept(slot, cx))
             .map_err(|blocked| blocked_error(listening.local(), blocked))?;
         if was_full {
@@ -215,8 +208,6 @@ impl Listener {
     /// Returns the accept queue, for a caller that registers its own waker.
     #[cfg(all(feature = "mio", target_os = "linux"))]
     pub(super) fn backlog_for_task(&self) -> Arc<Backlog> {
-        let shards = self.listening.shards();
-        shards.for_each(|shard| shard.expect_tasks());
         self.listening.backlog.clone()
     }
 
@@ -431,36 +422,7 @@ mod tests {
         let (mut server, _) = listener.accept().unwrap();
         let shard = listener.listening.parts[0].0.clone();
         let reading = thread::spawn(move || server.read(&mut [0; 8]));
-        // The panic occurs in whichever thread drives the loop: the reader or the background
-        // thread.
         shard.context.mailbox.send(Command::Panic);
         assert!(is_loop_ended(&reading.join().unwrap().unwrap_err()));
-    }
-
-    #[test]
-    fn event_loop_keeps_running_after_waiter_cancels_takeover() {
-        use std::time::Duration;
-
-        use crate::runtime::{WaitTarget, Waiting};
-        use aqueduct_proto::config::BusyPoll;
-
-        let listener = Listener::bind("127.0.0.1:0").unwrap();
-        let shard = listener.listening.parts[0].0.clone();
-        let sleep = |time| {
-            let mutex = std::sync::Mutex::new(());
-            let guard = mutex.lock().unwrap();
-            drop(std::sync::Condvar::new().wait_timeout(guard, time).unwrap());
-        };
-        for wait in [0, 1, 5, 20].map(Duration::from_millis) {
-            // Let the background thread take the driver lock. `Waiting::enter` then requests the
-            // lock, so the background thread releases it and may go to sleep.
-            sleep(Duration::from_millis(10));
-            let waiting = Waiting::enter(&shard, WaitTarget::Nothing, BusyPoll::Off);
-            sleep(wait);
-            drop(waiting);
-            let client = Stream::connect(listener.local_addr().unwrap()).unwrap();
-            let (server, _) = listener.accept().unwrap();
-            drop((client, server));
-        }
     }
 }

@@ -7,10 +7,9 @@
 //! Three rules decide which thread does the work:
 //!
 //! 1. A thread that modifies a connection flushes it, so a write needs no other thread.
-//! 2. A blocked thread receives for itself if it can, which saves a wakeup. It sleeps on its stream's
-//!    socket if that is leased, and may otherwise drive the event loop.
-//! 3. A background thread or a tokio task drives the loop at all other times, and sleeps while it is
-//!    idle. A rescue thread replaces a task whose runtime does not run.
+//! 2. A shard's loop is run by its thread, or by its tokio task and that task's stand-ins.
+//! 3. A blocked thread sleeps on its stream's socket if that is leased, which saves a wakeup, and
+//!    otherwise on a condition variable.
 //!
 //! Each module imports only those before it in this order, which `tests/checks/tidy` enforces: [`sys`],
 //! [`timers`], [`busy_poll`], [`waiters`], [`driver_lock`], [`udp`], [`reader`], [`tcp`],
@@ -40,6 +39,8 @@ pub(crate) use connection::SharedConnection;
 #[cfg(feature = "_tasks")]
 pub(crate) use connection::observer::{Observer, Occasion};
 pub(crate) use connection::{ConnectionState, Side, Udp};
+#[cfg(test)]
+pub(crate) use context::mailbox::Command;
 pub(crate) use shard::connection_ref::{ConnectionRef, OwnedConnection};
 pub(crate) use shard::handover::Handover;
 pub(crate) use shard::lingering::lingering_max;
@@ -57,8 +58,6 @@ pub(crate) use thread::spawn;
 #[cfg(feature = "_tasks")]
 pub(crate) use waiters::tasks::WakerSlot;
 pub(crate) use waiters::{Blocked, Limit};
-#[cfg(test)]
-pub(crate) use {context::mailbox::Command, driver_lock::WaitTarget, wait::Waiting};
 #[cfg(feature = "tokio")]
 pub(crate) use {
     sys::socket::{bind_fresh, new_nonblocking},

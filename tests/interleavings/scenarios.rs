@@ -61,7 +61,7 @@ fn explore_unbounded(scenario: impl Fn() + Send + Sync + Clone + 'static) {
     );
 }
 
-/// Runs `exchange`, which must not wait for any timer, not even the background thread's tick.
+/// Runs `exchange`, which must not wait for any timer.
 fn without_timers(exchange: impl FnOnce()) {
     let before = blocked();
     exchange();
@@ -162,8 +162,6 @@ fn handshakes_complete_promptly_when_no_thread_is_waiting() {
         let (listener, address) = listener(&config);
         without_timers(|| {
             for _ in 0..2 {
-                // `accept` may drive the listener's event loop on this thread. After it returns,
-                // the loop must keep running to answer the next connect.
                 let mut client = Stream::connect_with(address, &config).expect("connect");
                 client.write_all(b"x").expect("open");
                 receive(&mut listener.accept().expect("accept").0, b"x");
@@ -247,7 +245,7 @@ fn blocked_acceptor_does_not_starve_a_reader() {
     });
 }
 
-/// The download's thread may drive the event loop, and leaves it between its waits.
+/// The download's thread leases a socket, and the event loop serves the acceptor.
 #[test]
 fn acceptor_is_served_during_and_after_a_download() {
     const LEN: usize = 400_000;
@@ -286,25 +284,6 @@ fn acceptor_is_served_during_and_after_a_download() {
             receive(&mut download, &vec![7; LEN / 4]);
             greet();
             receive(&mut download, &vec![7; LEN * 3 / 4]);
-            server.join();
-        });
-    }
-}
-
-/// The connection comes just before, at and after the moment at which the acceptor leaves.
-#[test]
-fn acceptor_is_served_after_it_has_left_the_event_loop() {
-    for pause in [49_980, 50_000, 60_000].map(Duration::from_micros) {
-        explore_unbounded(move || {
-            let config = with(BusyPoll::Off);
-            let (listener, address) = listener(&config);
-            let server = spawn(move || echo(&mut listener.accept().expect("accept").0));
-            sleep(pause);
-            without_timers(|| {
-                let mut client = Stream::connect_with(address, &config).expect("connect");
-                client.write_all(b"ping").expect("open");
-                receive(&mut client, b"ping");
-            });
             server.join();
         });
     }
@@ -405,7 +384,7 @@ fn event_loop_keeps_running_after_read_times_out() {
         let at_once = Some(Duration::from_nanos(1));
         server.set_read_timeout(at_once).expect("not zero");
         for _ in 0..2 {
-            // Give the background thread time to take the driver lock.
+            // Give the background thread time to fall asleep.
             sleep(Duration::from_millis(5));
             let error = server.read(&mut [0; 8]).expect_err("no data was sent");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
@@ -619,10 +598,6 @@ fn waiter_for_delivery_is_served_when_the_holder_of_the_socket_leaves() {
         pause();
         server.write_all(b"acknowledged ").expect("open");
         pause();
-        // This thread drives the event loop, so that the waiter sleeps until it is woken.
-        let nowhere = "127.0.0.1:9".parse().expect("an address");
-        let driver = spawn(move || Stream::connect_timeout(&nowhere, SOON).is_err());
-        pause();
         let waiter = spawn(move || client.wait_delivered(Delivered::Read, SOON));
         pause();
         server.write_all(b"z").expect("open");
@@ -633,7 +608,6 @@ fn waiter_for_delivery_is_served_when_the_holder_of_the_socket_leaves() {
             let error = waiter.join().expect_err("nothing was read");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         });
-        assert!(driver.join());
     });
 }
 

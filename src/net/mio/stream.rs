@@ -61,7 +61,6 @@ impl Stream {
 
     pub(super) fn new(inner: Blocking, mut notifier: Notifier) -> Stream {
         let conn = inner.conn().clone();
-        conn.shard.expect_tasks();
         notifier.set_writable(conn.inspect(|state| state.connection().is_writable()));
         let watch = Watch {
             conn,

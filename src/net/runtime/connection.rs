@@ -31,14 +31,14 @@ use self::observer::{Observer, Occasion};
 use self::slot::ConnectionSlot;
 use self::sockets::SocketUse;
 use super::context::ShardContext;
-use super::sys::{Mutex, MutexGuard, ThreadId, clock, current_id, lock};
+use super::sys::{Mutex, MutexGuard, clock, lock};
 use super::totals::{CloseKind, Direction, History};
 use super::udp::UdpIo;
 use super::udp::credit::Grant;
 use super::waiters::{Limit, Waiters};
 
-/// Up to this many unread bytes, the event loop may leave a connection's flush to the thread that
-/// is waiting to read them. More than this is bulk data rather than a message.
+/// With up to this many unread bytes, a thread that has received for itself flushes only after it
+/// has read them. More than this is bulk data rather than a message.
 const SHORT_MESSAGE: usize = 1_200;
 
 /// The number of consecutive probe timeouts after which the connection checks that the host still
@@ -97,8 +97,6 @@ pub(crate) struct ConnectionState {
     /// The connection is in the event loop's queue of postponed timeouts.
     pub(super) postponed: bool,
     pub(super) coalescer: Coalescer,
-    /// The thread that is driving the event loop while it waits for this connection.
-    pub(super) driver: Option<ThreadId>,
     pub(super) leasing: Leasing,
     /// The connection is closed, so it must not register further deadlines.
     closed: bool,
@@ -163,7 +161,6 @@ impl SharedConnection {
                 touched: false,
                 postponed: false,
                 coalescer: Coalescer::default(),
-                driver: None,
                 leasing: Leasing::default(),
                 closed: false,
                 orphaned: false,
@@ -331,14 +328,9 @@ impl SharedConnection {
 
     /// Wakes all waiters, including those that sleep in a poll.
     pub(crate) fn wake_all(&self) {
-        let state = self.lock();
-        let (must_wake_loop, holder) = (state.is_driven_by_another(), state.leasing.other_holder());
-        drop(state);
+        let holder = self.lock().leasing.other_holder();
         self.wake_waiters();
         holder.inspect(|it| lease::wake(it));
-        if must_wake_loop {
-            self.context.mailbox.wake();
-        }
     }
 
     /// Whether a thread or task waits to be woken by a flush.
@@ -413,20 +405,14 @@ impl ConnectionState {
         due.is_some_and(|due| due.at <= now)
     }
 
-    /// Whether the event loop can skip the flush, because the receiving thread is waiting for this
+    /// Whether the flush can be skipped, because the receiving thread is waiting for this
     /// connection and will flush it after reading. A response can then carry the ACK. The flush is
     /// not skipped if there is data or a window update to send.
     #[inline]
     pub(super) fn can_defer_flush(&mut self) -> bool {
-        (self.driver.is_some_and(|driver| driver == current_id()) || self.leasing.is_held_here())
+        self.leasing.is_held_here()
             && self.connection().unread() <= SHORT_MESSAGE
             && self.connection().is_quiet()
-    }
-
-    /// Whether another thread is driving the event loop while it waits for this connection. Only a
-    /// mailbox wakeup reaches that thread.
-    fn is_driven_by_another(&self) -> bool {
-        self.driver.is_some_and(|driver| driver != current_id())
     }
 
     /// Whether the connection is queued on its socket because of send backpressure.

@@ -1,6 +1,6 @@
 //! One iteration of the event loop: wait, receive, fire timers, flush connections and retry sends.
 //!
-//! The loop has no thread of its own. The holder of the driver lock runs it. An iteration stops
+//! The holder of the driver lock runs it, which is a thread or a tokio task. An iteration stops
 //! receiving after [`DATAGRAMS_PER_ITERATION`] datagrams, so that timers and senders are not
 //! starved. The loop does not sleep until it has received the rest.
 
@@ -23,13 +23,13 @@ use aqueduct_proto::connection::Eviction;
 use aqueduct_proto::drive::{Handshakes, Received};
 use aqueduct_proto::time::Time;
 
+pub(crate) use self::leased::LeasedWait;
 use self::routes::{Routes, Via};
 use super::connection::{SharedConnection, Udp};
 use super::context::WAKER;
 use super::context::mailbox::Command;
 use super::context::route_watch::ROUTE_WATCH;
-use super::driver_lock::WaitTarget;
-use super::reader::{Inbound, Poller, Reader, Waits, datagram_count};
+use super::reader::{Inbound, Poller, Reader, datagram_count};
 use super::shard::loop_state::{LoopState, Pending, Postponed, ReadySockets, Work};
 use super::shard::{Shard, ShardState};
 use super::sys::clock;
@@ -44,10 +44,6 @@ pub(crate) const CONNECTIONS_PER_ITERATION: usize = 32;
 /// The most deadlines that one iteration fires. Without a bound, an overloaded loop would send
 /// probes instead of reading the ACKs that make them unnecessary.
 const DEADLINES_PER_ITERATION: usize = 64;
-/// A receive batch with fewer datagrams than this counts as short. If a short batch contains what
-/// the driving thread waits for, the iteration stops receiving, which saves that thread a system
-/// call.
-const SHORT_BATCH: usize = 8;
 
 /// Whether the event loop continues after an iteration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,17 +52,14 @@ pub(crate) enum Flow {
     Stop,
 }
 
-/// How the driving thread waits during its iterations.
-#[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct WaitOptions {
-    /// The deadline of the wait, if it has one.
-    pub(crate) limit: Option<Time>,
-    /// What the thread waits for.
-    pub(crate) target: WaitTarget,
-    /// The time until which the thread busy-polls before it sleeps.
-    pub(crate) spin_until: Time,
-    /// Set by the event loop once the thread has slept.
-    pub(crate) slept: bool,
+/// What an iteration does if it has no work left from the last one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Idle {
+    /// It sleeps until an event or a deadline.
+    Sleep,
+    /// It only collects the pending events, because a reactor does the waiting.
+    #[cfg(any(test, all(feature = "tokio", target_os = "linux")))]
+    Poll,
 }
 
 /// The event loop of a shard, as run by the holder of its driver lock. A thread that holds a leased
@@ -78,7 +71,6 @@ pub(crate) struct EventLoop<'a> {
     ready: &'a mut ReadySockets,
     postponed: &'a mut Postponed,
     pending: &'a mut Pending,
-    waits: &'a mut Waits,
 }
 
 impl<'a> EventLoop<'a> {
@@ -88,8 +80,7 @@ impl<'a> EventLoop<'a> {
     }
 
     pub(crate) fn with(shard: &'a Arc<Shard>, reader: &'a mut Reader, work: &'a mut Work) -> Self {
-        let ((poller, inbound, waits), (ready, postponed, pending)) =
-            (reader.parts(), work.parts());
+        let ((poller, inbound), (ready, postponed, pending)) = (reader.parts(), work.parts());
         EventLoop {
             shard,
             poller,
@@ -97,7 +88,6 @@ impl<'a> EventLoop<'a> {
             ready,
             postponed,
             pending,
-            waits,
         }
     }
 
@@ -124,13 +114,12 @@ impl<'a> EventLoop<'a> {
         !self.ready.is_empty() || self.poller.is_full()
     }
 
-    /// Runs one iteration, waiting as `options` specifies.
+    /// Runs one iteration.
     ///
     /// The clock is read after the wait, after each received batch, and before firing a timer that
     /// a packet from the peer could cancel.
-    pub(crate) fn iterate(&mut self, options: &mut WaitOptions) -> Flow {
-        self.guard(|it| it.try_iterate(options))
-            .unwrap_or(Flow::Stop)
+    pub(crate) fn iterate(&mut self, idle: Idle) -> Flow {
+        self.guard(|it| it.try_iterate(idle)).unwrap_or(Flow::Stop)
     }
 
     /// Runs a step of the loop, and logs an error or a panic. After `None` the driver must end the shard,
@@ -147,40 +136,22 @@ impl<'a> EventLoop<'a> {
         None
     }
 
-    fn try_iterate(&mut self, options: &mut WaitOptions) -> io::Result<Flow> {
+    fn try_iterate(&mut self, idle: Idle) -> io::Result<Flow> {
         if self.ready.skip_poll() {
             let now = clock::now();
-            if self.receive(now, WaitTarget::Nothing) > 0 {
+            if self.receive(now) > 0 {
                 return Ok(self.finish(now));
             }
         }
         self.ready.on_poll();
-        let received = self.wait(options)?;
-        let now = clock::now();
-        Ok(match received {
-            0 => self.serve(now, options.target),
-            _ => self.finish(now),
-        })
-    }
-
-    /// Reads the sockets whose readiness events were already consumed, since polling would not
-    /// report them again, and arms the timer. Returns false if work is left.
-    pub(crate) fn finish_pending(&mut self) -> bool {
-        if self.ready.has_consumed_event() {
-            let now = clock::now();
-            if self.receive(now, WaitTarget::Nothing) > 0 {
-                self.wake_acceptors();
-                self.flush_remaining();
-            }
-        }
-        let is_done = !self.ready.has_errors() && self.postponed.is_empty();
-        !self.ready.has_consumed_event() && is_done && self.arm_timer()
+        self.wait(idle)?;
+        Ok(self.serve(clock::now()))
     }
 
     /// Runs the steps of an iteration that follow the wait.
-    fn serve(&mut self, now: Time, target: WaitTarget) -> Flow {
+    fn serve(&mut self, now: Time) -> Flow {
         self.dispatch_events();
-        self.receive(now, target);
+        self.receive(now);
         self.finish(now)
     }
 
@@ -223,7 +194,7 @@ impl<'a> EventLoop<'a> {
             let Some(udp) = state.udp(event.token()) else {
                 continue;
             };
-            self.ready.on_event(udp);
+            self.ready.add(udp);
             if event.is_writable() {
                 self.pending.on_writable(udp.clone());
             }
@@ -246,15 +217,16 @@ impl<'a> EventLoop<'a> {
                 Command::Link(link) => self.adopt_link(link),
                 #[cfg(test)]
                 Command::Panic => panic!("injected by a test"),
+                #[cfg(all(test, target_os = "linux", not(feature = "_portable")))]
+                Command::Pause(barrier) => _ = (barrier.wait(), barrier.wait()),
             }
         }
         flow
     }
 
-    /// Receives from the ready sockets round-robin, until all are empty, an iteration's limit
-    /// is reached, or what the driver waits for (`target`) may have arrived. Returns the number of
-    /// datagrams.
-    fn receive(&mut self, now: Time, target: WaitTarget) -> usize {
+    /// Receives from the ready sockets round-robin, until all are empty or an iteration's limit is
+    /// reached. Returns the number of datagrams.
+    fn receive(&mut self, now: Time) -> usize {
         if self.ready.has_errors() {
             for udp in self.ready.take_with_errors() {
                 if self.receive_errors(&udp, now) {
@@ -275,14 +247,11 @@ impl<'a> EventLoop<'a> {
                 Ok((count, remaining)) => {
                     datagrams += count;
                     udp.add_received(count);
-                    self.ready.set_hot(&udp);
                     match remaining {
                         Remaining::Nothing => self.ready.on_empty(&udp),
                         Remaining::Unknown => self.ready.requeue(udp),
                     }
-                    let is_enough =
-                        self.pending.flush_list().len() >= touched + CONNECTIONS_PER_ITERATION;
-                    if is_enough || (count < SHORT_BATCH && self.may_have_received(target)) {
+                    if self.pending.flush_list().len() >= touched + CONNECTIONS_PER_ITERATION {
                         break;
                     }
                 }
@@ -332,19 +301,6 @@ impl<'a> EventLoop<'a> {
             }
             Err(_) if self.receive_on_spare(udp, now) => Ok((1, Remaining::Unknown)),
             Err(error) => Err(error),
-        }
-    }
-
-    /// Whether this iteration may have received what the driver is waiting for.
-    fn may_have_received(&self, target: WaitTarget) -> bool {
-        match target {
-            WaitTarget::Nothing => false,
-            WaitTarget::Packet(handle) => self
-                .pending
-                .flush_list()
-                .iter()
-                .any(|conn| conn.handle == handle),
-            WaitTarget::Accept => self.pending.has_admitted(),
         }
     }
 

@@ -6,7 +6,7 @@ mod waits;
 
 pub(crate) use self::inbound::{Inbound, datagram_count};
 pub(crate) use self::poller::Poller;
-pub(crate) use self::waits::{Wait, Waits};
+pub(crate) use self::waits::{KEEP_FOR, Wait, Waits};
 use super::sys::Poll;
 
 /// Each event loop has one, and so has each stream that leases its socket.
@@ -14,7 +14,6 @@ use super::sys::Poll;
 pub(crate) struct Reader {
     poller: Poller,
     inbound: Inbound,
-    waits: Waits,
 }
 
 impl Reader {
@@ -22,16 +21,11 @@ impl Reader {
         Reader {
             poller: Poller::new(poll),
             inbound: Inbound::new(),
-            waits: Waits::new(),
         }
     }
 
     #[inline]
-    pub(crate) fn parts(&mut self) -> (&mut Poller, &mut Inbound, &mut Waits) {
-        (&mut self.poller, &mut self.inbound, &mut self.waits)
-    }
-
-    pub(crate) fn waits(&mut self) -> &mut Waits {
-        &mut self.waits
+    pub(crate) fn parts(&mut self) -> (&mut Poller, &mut Inbound) {
+        (&mut self.poller, &mut self.inbound)
     }
 }

@@ -149,12 +149,6 @@ impl Shard {
         self.process.is_inherited()
     }
 
-    /// Records that a task may wait on this shard.
-    #[cfg(feature = "_tasks")]
-    pub(crate) fn expect_tasks(&self) {
-        self.driver_lock.expect_tasks();
-    }
-
     pub(crate) fn lock(&self) -> MutexGuard<'_, ShardState> {
         lock(&self.state)
     }

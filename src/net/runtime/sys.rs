@@ -15,12 +15,6 @@ mod scheduling;
 #[cfg(not(model))]
 mod slabs;
 pub(super) mod socket;
-#[cfg(not(model))]
-#[cfg_attr(
-    any(not(target_os = "linux"), feature = "_portable"),
-    path = "sys/portable_standby.rs"
-)]
-mod standby;
 #[cfg_attr(model, path = "sys/no_tcp.rs")]
 pub(super) mod tcp;
 mod threads;
@@ -50,15 +44,13 @@ pub(crate) use std::{
 #[cfg(not(model))]
 pub(super) use {
     mio::{Events, Interest, Poll, Registry, Token, Waker},
-    standby::Standby,
     timer_fd::TimerFd,
 };
 
 #[cfg(model)]
 pub(crate) use model::{
     AtomicBool, AtomicUsize, Builder, Condvar, Events, Interest, Mutex, MutexGuard, Poll, Registry,
-    RwLock, RwLockReadGuard, RwLockWriteGuard, Standby, ThreadId, TimerFd, Token, Waker,
-    current_id,
+    RwLock, RwLockReadGuard, RwLockWriteGuard, ThreadId, TimerFd, Token, Waker, current_id,
 };
 
 /// Does nothing, because in model tests the simulated scheduler may switch threads at any step.

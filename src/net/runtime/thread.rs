@@ -1,4 +1,4 @@
-//! The background thread, which drives a shard's event loop while no application thread does.
+//! The background thread, which runs the event loop of a shard that has no tokio task.
 
 pub(super) mod shards;
 
@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::event_loop::{EventLoop, Flow, WaitOptions};
+use super::event_loop::{EventLoop, Flow, Idle};
 use super::shard::Shard;
 pub(crate) use super::sys::spawn;
 #[cfg(feature = "tokio")]
@@ -15,8 +15,7 @@ pub(crate) use super::sys::without_signals;
 /// Starts the shard's background thread, unless it has one. Threads are named `aqueduct-N`.
 pub(crate) fn serve(shard: &Arc<Shard>) -> io::Result<()> {
     static NUMBER: AtomicUsize = AtomicUsize::new(0);
-    let registry = &shard.context.registry;
-    shard.driver_lock.begin_background(registry, || {
+    shard.driver_lock.begin_thread(|| {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let served = shard.clone();
         spawn(format!("aqueduct-{number}"), move || run(served))
@@ -26,14 +25,9 @@ pub(crate) fn serve(shard: &Arc<Shard>) -> io::Result<()> {
 fn run(shard: Arc<Shard>) {
     // Dropping this guard ends the shard and fails its streams, even during a panic.
     let _guard = EndOnDrop(shard.clone());
-    while let Some(mut loop_state) = shard.driver_lock.take_for_background() {
-        while !shard.driver_lock.is_requested() {
-            let flow = EventLoop::new(&shard, &mut loop_state).iterate(&mut WaitOptions::default());
-            if flow == Flow::Stop {
-                return;
-            }
-        }
-        shard.driver_lock.release(loop_state);
+    if let Some(mut loop_state) = shard.driver_lock.take_for_thread() {
+        let mut event_loop = EventLoop::new(&shard, &mut loop_state);
+        while event_loop.iterate(Idle::Sleep) == Flow::Continue {}
     }
 }
 

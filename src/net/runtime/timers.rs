@@ -57,22 +57,11 @@ impl Timers {
         self.deadlines.pop_due(now)
     }
 
-    /// Records that the loop is about to sleep, and returns its next deadline, if any.
-    pub(crate) fn sleep(&mut self) -> Option<Time> {
-        let next = match (self.deadlines.earliest(), self.housekeeping) {
-            (Some(deadline), Some(housekeeping)) => Some(deadline.min(housekeeping)),
-            (deadline, housekeeping) => deadline.or(housekeeping),
-        };
-        self.asleep_until = next.unwrap_or(Time::MAX);
-        next
-    }
-
-    /// Arms the timer for the end of the sleep, or for `limit` if that is earlier. If the timer
-    /// cannot be armed, returns the timeout that the poll must use instead.
-    pub(crate) fn arm(&mut self, now: Time, limit: Option<Time>) -> Option<Duration> {
-        let until = self.asleep_until.min(limit.unwrap_or(Time::MAX));
-        // Record the armed time. Otherwise a new deadline after `limit` would set the timer again,
-        // which could discard an expiry that the loop has not yet seen.
+    /// Records that the loop is about to sleep, and arms the timer for its next deadline. If that
+    /// fails, returns the timeout that the poll must use instead.
+    pub(crate) fn sleep(&mut self, now: Time) -> Option<Duration> {
+        let deadlines = [self.deadlines.earliest(), self.housekeeping];
+        let until = deadlines.into_iter().flatten().min().unwrap_or(Time::MAX);
         self.asleep_until = until;
         (until != Time::MAX && !self.timer.set(now, until)).then(|| until - now)
     }
@@ -114,7 +103,8 @@ mod tests {
         let mut timers = Timers::new(poll.registry()).unwrap();
         let (now, hour) = (clock::now(), Duration::from_secs(3_600));
         let limit = now + Duration::from_micros(100);
-        assert_eq!((timers.sleep(), timers.arm(now, Some(limit))), (None, None));
+        timers.set_housekeeping(Some(limit));
+        assert_eq!(timers.sleep(now), None);
         while clock::now() <= limit {}
         assert!(!timers.set_housekeeping(Some(now + hour)));
         poll.poll(&mut events, Some(hour / 360)).unwrap();

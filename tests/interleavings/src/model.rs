@@ -17,7 +17,7 @@ use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::{Config, MaxSteps, Runner};
 
 pub(crate) use network::{Receiver, Socket};
-pub(crate) use poll::{Events, Interest, Poll, Registry, Standby, TimerFd, Token, Waker, mute};
+pub(crate) use poll::{Events, Interest, Poll, Registry, TimerFd, Token, Waker, mute};
 pub(crate) use sync::{
     AtomicBool, AtomicUsize, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard,
 };

@@ -88,20 +88,11 @@ struct EdgeState {
     pending: BTreeMap<Token, Interest>,
     /// When the [`TimerFd`] expires.
     timer: Option<Time>,
-    /// Whether a pending event ends [`Standby::wait`].
-    is_watched: bool,
-    /// Whether [`Standby::wake`] has been called since the last wait ended.
-    is_woken: bool,
 }
 
 impl Edges {
-    /// Sleeps until `is_done` returns true or `timeout` passes. If the [`TimerFd`] expires
-    /// meanwhile, adds a pending event for it.
-    fn wait(
-        &self,
-        timeout: Option<Duration>,
-        is_done: impl Fn(&EdgeState) -> bool,
-    ) -> MutexGuard<'_, EdgeState> {
+    /// Sleeps until an event is pending or `timeout` passes. The expiry of the [`TimerFd`] is one.
+    fn wait(&self, timeout: Option<Duration>) -> MutexGuard<'_, EdgeState> {
         let until = timeout.map(|timeout| now() + timeout);
         let mut state = held(self.state.lock());
         loop {
@@ -109,7 +100,7 @@ impl Edges {
             if state.timer.take_if(|at| *at <= now).is_some() {
                 state.pending.insert(TIMER, Interest::READABLE);
             }
-            if is_done(&state) || until.is_some_and(|until| until <= now) {
+            if !state.pending.is_empty() || until.is_some_and(|until| until <= now) {
                 return state;
             }
             state = match until.into_iter().chain(state.timer).min() {
@@ -152,43 +143,6 @@ impl TimerFd {
             });
         }
         now < until
-    }
-}
-
-/// Replaces the runtime's Linux `Standby`, where the background thread sleeps while it does not run
-/// the event loop.
-#[derive(Debug)]
-pub(crate) struct Standby(Arc<Edges>);
-
-impl Standby {
-    pub(crate) const CAN_WATCH: bool = true;
-
-    pub(crate) fn new(registry: &Arc<Registry>) -> io::Result<Self> {
-        Ok(Standby(registry.0.clone()))
-    }
-
-    pub(crate) fn watch(&self) -> bool {
-        self.0.change(|state| state.is_watched = true);
-        true
-    }
-
-    pub(crate) fn unwatch(&self) {
-        self.0.change(|state| state.is_watched = false);
-    }
-
-    pub(crate) fn wake(&self) {
-        self.0.change(|state| state.is_woken = true);
-    }
-
-    pub(crate) fn wait(&self, timeout: Option<Duration>) -> bool {
-        let has_event = |state: &EdgeState| state.is_watched && !state.pending.is_empty();
-        let mut state = self
-            .0
-            .wait(timeout, |state| state.is_woken || has_event(state));
-        let has_event = has_event(&state);
-        state.is_watched &= !has_event;
-        state.is_woken = false;
-        has_event
     }
 }
 
@@ -268,7 +222,7 @@ impl Poll {
     }
 
     pub(crate) fn poll(&mut self, events: &mut Events, wait: Option<Duration>) -> io::Result<()> {
-        let mut state = self.0.0.wait(wait, |state| !state.pending.is_empty());
+        let mut state = self.0.0.wait(wait);
         let taken = std::mem::take(&mut state.pending);
         events.0 = taken
             .into_iter()

@@ -46,9 +46,8 @@ impl SharedConnection {
             self.record(&mut state, news);
         }
         state.touched = flushed.has_more;
-        let mut wakes_loop = self.move_deadline(&mut state, flushed.deadline);
+        let wakes_loop = self.move_deadline(&mut state, flushed.deadline);
         if flushed.ready != Readiness::default() {
-            wakes_loop |= state.is_driven_by_another();
             let holder = state.leasing.other_holder();
             self.unlock_and_wake(state, flushed.ready);
             holder.inspect(|it| lease::wake(it));

@@ -10,7 +10,7 @@
 //!   EventLoop ------------------> Thread -----------------------------------------> Nobody
 //!       ^                          |  ^                                              | |
 //!       +--------- it leaves ------+  +--------------- a thread blocks --------------+ |
-//!       +------------------------- after a `TICK`, or when another waiter comes -------+
+//!       +----------------------- after `KEEP_FOR`, or when another waiter comes -------+
 //! ```
 //!
 //! Invariant: while anything waits on the stream, a thread or the event loop holds the socket.
@@ -24,8 +24,7 @@ use aqueduct_proto::time::Time;
 
 use super::{ConnectionState, SharedConnection, Udp};
 use crate::runtime::context::{ShardContext, WAKER};
-use crate::runtime::driver_lock::TICK;
-use crate::runtime::reader::Reader;
+use crate::runtime::reader::{KEEP_FOR, Reader, Waits};
 use crate::runtime::sys::leasing::{CAN_LEASE, Permit};
 use crate::runtime::sys::{Poll, ThreadId, Waker, current_id};
 
@@ -65,6 +64,7 @@ pub(crate) struct Lease {
 pub(crate) struct Borrowed {
     pub(crate) udp: Arc<Udp>,
     pub(crate) reader: Reader,
+    pub(crate) waits: Waits,
     /// The socket may have datagrams that no event will report.
     pub(crate) has_unread: bool,
     /// Closing the waker would cancel the wakeup that tells the thread of the lease's end.
@@ -90,6 +90,7 @@ impl Lease {
             borrowed: Some(Box::new(Borrowed {
                 udp: udp.clone(),
                 reader: Reader::new(poll),
+                waits: Waits::new(),
                 has_unread: false,
                 _waker: waker.clone(),
             })),
@@ -213,7 +214,7 @@ impl SharedConnection {
     }
 
     /// Undoes [`SharedConnection::borrow_socket`]. If the thread is expected to block again at once
-    /// (`is_hot`), and nothing else waits, the event loop gets the socket only after a [`TICK`].
+    /// (`is_hot`), and nothing else waits, the event loop gets the socket only after [`KEEP_FOR`].
     pub(in crate::runtime) fn return_socket(
         &self,
         state: &mut ConnectionState,
@@ -221,14 +222,14 @@ impl SharedConnection {
         is_hot: bool,
         now: Time,
     ) {
-        let is_kept = is_hot && state.driver.is_none() && !self.has_waiters();
+        let is_kept = is_hot && !self.has_waiters();
         let is_held = state.leasing.is_held_here();
         let Some(lease) = state.leasing.lease.as_mut().filter(|_| is_held) else {
             return;
         };
         lease.borrowed = Some(borrowed);
         if is_kept {
-            let until = (now + TICK).next_millisecond();
+            let until = (now + KEEP_FOR).next_millisecond();
             (lease.holder, lease.kept_until) = (Holder::Nobody, Some(until));
             self.advance_deadline(state, until);
         } else {

@@ -34,6 +34,9 @@ pub(crate) enum Command {
     /// Panic, to simulate a bug in the loop.
     #[cfg(test)]
     Panic,
+    /// Wait at the barrier twice, so that a test can stop the loop and resume it.
+    #[cfg(all(test, target_os = "linux", not(feature = "_portable")))]
+    Pause(std::sync::Arc<std::sync::Barrier>),
 }
 
 /// A TCP connection from which nothing has been read.

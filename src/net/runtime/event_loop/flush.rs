@@ -60,13 +60,6 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Flushes until the flush list is empty, because the next iteration may not run soon.
-    pub(crate) fn flush_remaining(&mut self) {
-        while !self.pending.flush_list().is_empty() {
-            self.flush(clock::now());
-        }
-    }
-
     /// Retries packets that a full socket or device queue refused, and resumes their connections.
     pub(super) fn send(&mut self, now: Time) {
         for udp in self.pending.take_writable() {

@@ -4,65 +4,83 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aqueduct_proto::time::Time;
 
-use super::{DATAGRAMS_PER_ITERATION, EventLoop, WaitOptions};
+use super::{DATAGRAMS_PER_ITERATION, EventLoop};
+use crate::runtime::busy_poll::contention::Contention;
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::context::WAKER;
 use crate::runtime::context::mailbox::Command;
+use crate::runtime::reader::Wait;
 use crate::runtime::sys::socket::Remaining;
-use crate::runtime::sys::{Token, clock};
+use crate::runtime::sys::{Token, clock, yield_now};
+
+/// While busy-polling, one poll in this many checks for a wakeup. The others read the socket.
+const SPINS_PER_EPOLL: u32 = 8;
+/// The thread yields its CPU before the first poll, and then before one in this many. The scheduler
+/// tends to run a woken peer on the same CPU, where it could not respond otherwise.
+const SPINS_PER_YIELD: u32 = 4;
+
+/// A thread's wait on a leased socket.
+pub(crate) struct LeasedWait<'a> {
+    /// The only socket of the poll.
+    pub(crate) udp: &'a Arc<Udp>,
+    /// Whether the socket may have datagrams that no event will report.
+    pub(crate) has_unread: &'a mut bool,
+    pub(crate) until: Option<Time>,
+    pub(crate) wait: &'a mut Wait,
+    pub(crate) contention: &'a mut Contention,
+}
 
 impl EventLoop<'_> {
-    /// Waits once for `udp`, the only socket of the poll. Returns the number of datagrams.
-    ///
-    /// `has_unread` records whether the socket may have datagrams that no event will report.
-    pub(crate) fn serve_leased(
-        &mut self,
-        udp: &Arc<Udp>,
-        has_unread: &mut bool,
-        options: &mut WaitOptions,
-    ) -> io::Result<usize> {
+    /// Waits once, and returns the number of datagrams.
+    pub(crate) fn serve_leased(&mut self, on: &mut LeasedWait<'_>) -> io::Result<usize> {
         let mut count = 0;
-        if *has_unread {
-            (count, *has_unread) = self.drain(udp, clock::now());
+        if *on.has_unread {
+            (count, *on.has_unread) = self.drain(on.udp, clock::now());
         }
         if count == 0 {
-            (count, *has_unread) = match self.wait_on_leased(udp, options) {
+            (count, *on.has_unread) = match self.wait_on_leased(on) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => (0, false),
                 waited => waited?,
             };
         }
-        self.flush_remaining();
+        while !self.pending.flush_list().is_empty() {
+            self.flush(clock::now());
+        }
         self.wake_acceptors();
         Ok(count)
     }
 
     /// Busy-polls, then sleeps until an event or the limit. Returns the same as [`Self::drain`].
-    fn wait_on_leased(
-        &mut self,
-        udp: &Arc<Udp>,
-        options: &mut WaitOptions,
-    ) -> io::Result<(usize, bool)> {
-        let until = options.spin_until.min(options.limit.unwrap_or(Time::MAX));
-        let (mut now, mut has_unread) = (clock::now(), false);
-        let polled = self.busy_poll(&mut now, until, |it, now| {
-            let count;
-            (count, has_unread) = it.drain(udp, now);
-            Some(count)
-        })?;
-        match polled {
-            Some(count @ 1..) => return Ok((count, has_unread)),
-            Some(0) => {}
-            None => {
-                options.slept = true;
-                self.poller.poll(options.limit.map(|limit| limit - now))?;
+    fn wait_on_leased(&mut self, on: &mut LeasedWait<'_>) -> io::Result<(usize, bool)> {
+        let spin_until = on.wait.spin_until().min(on.until.unwrap_or(Time::MAX));
+        let (mut now, mut attempt) = (clock::now(), 0);
+        // The previous wait's events have been handled, and must not end this wait.
+        self.poller.clear();
+        while self.poller.events().is_empty() {
+            if now >= spin_until {
+                on.wait.slept = true;
+                self.poller.poll(on.until.map(|until| until - now))?;
+                break;
+            }
+            attempt += 1;
+            if attempt % SPINS_PER_YIELD == 1 && on.contention.is_over(now) {
+                yield_now();
+            }
+            let before = std::mem::replace(&mut now, clock::now());
+            on.contention.on_polls(before, now);
+            if attempt % SPINS_PER_EPOLL == 0 {
+                self.poller.poll(Some(Duration::ZERO))?;
+            } else if let received @ (1.., _) = self.drain(on.udp, now) {
+                return Ok(received);
             }
         }
         let is_readable = self.poller.events().iter().any(|it| it.token() != WAKER);
         Ok(match is_readable {
-            true => self.drain(udp, now),
+            true => self.drain(on.udp, now),
             false => (0, false),
         })
     }

@@ -20,9 +20,8 @@ use aqueduct_proto::time::Timer;
 
 use super::flush::QUANTUM;
 use super::*;
-use super::{DATAGRAMS_PER_ITERATION, EventLoop, WaitOptions};
+use super::{DATAGRAMS_PER_ITERATION, EventLoop, Idle};
 use crate::runtime::connection::{ConnectionState, SharedConnection, Side, Udp};
-use crate::runtime::driver_lock::WaitTarget;
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
 use crate::runtime::shard::loop_state::{DATAGRAMS_BEFORE_TIMEOUT, LoopState};
 use crate::runtime::shard::{Backlog, Shard};
@@ -33,13 +32,6 @@ use crate::runtime::sys::socket::SocketOptions;
 use crate::runtime::waiters::{Blocked, Limit};
 
 /// Returns options for an iteration that does not block.
-fn nonblocking() -> WaitOptions {
-    WaitOptions {
-        limit: Some(Time::ZERO),
-        ..WaitOptions::default()
-    }
-}
-
 /// A shard without a thread.
 struct Host {
     shard: Arc<Shard>,
@@ -61,7 +53,7 @@ impl Host {
         let shard = Arc::new(Shard::new(endpoint).unwrap());
         let options = SocketOptions::at("127.0.0.1:0".parse().unwrap(), buffer);
         let udp = shard.open_socket(&options).unwrap();
-        let loop_state = shard.driver_lock.take_for_background().unwrap();
+        let loop_state = shard.driver_lock.take_for_thread().unwrap();
         Host {
             shard,
             loop_state,
@@ -75,15 +67,15 @@ impl Host {
 
     /// Runs iterations at the time `now` without polling, until no timeout is postponed.
     fn settle(&mut self, now: Time) {
-        self.event_loop().serve(now, WaitTarget::Nothing);
+        self.event_loop().serve(now);
         while !self.event_loop().postponed.is_empty() {
-            self.event_loop().serve(now, WaitTarget::Nothing);
+            self.event_loop().serve(now);
         }
     }
 
     /// Runs one iteration without blocking.
     fn iterate(&mut self) {
-        self.event_loop().try_iterate(&mut nonblocking()).unwrap();
+        self.event_loop().try_iterate(Idle::Poll).unwrap();
     }
 }
 
@@ -104,7 +96,7 @@ fn connect(client: &mut Host, server: &mut Host, backlog: &Backlog) -> [OwnedCon
     loop {
         client.iterate();
         server.iterate();
-        if let Ok((theirs, _)) = backlog.accept(Some(&server.shard), Limit::Now) {
+        if let Some(Ok((theirs, _))) = backlog.pop(&mut backlog.lock()) {
             return [ours, theirs];
         }
     }
@@ -158,7 +150,7 @@ impl Rig {
     fn queue_ack_behind(&mut self, before: usize) -> (u64, Time) {
         self.conn
             .with(|state, _| state.connection().write(&[7; 2_200]).unwrap());
-        self.client.event_loop().wait(&mut nonblocking()).unwrap();
+        self.client.event_loop().wait(Idle::Poll).unwrap();
         let junk_sender = UdpSocket::bind("127.0.0.1:0").unwrap();
         for _ in 0..before {
             junk_sender.send_to(&[0; 1], self.client.udp.local).unwrap();
@@ -223,7 +215,7 @@ fn unread_ack_in_socket_prevents_probe_timeout() {
 fn ack_queued_behind_many_datagrams_prevents_timeout() {
     let mut rig = Rig::new();
     let (sent, due) = rig.queue_ack_behind(3 * DATAGRAMS_PER_ITERATION);
-    rig.client.event_loop().wait(&mut nonblocking()).unwrap();
+    rig.client.event_loop().wait(Idle::Poll).unwrap();
     rig.client.settle(due);
     rig.assert_acked_without_probe(sent);
 }
@@ -247,8 +239,8 @@ fn stale_clock_reading_does_not_lower_min_rtt() {
         rig.server.iterate();
     }
     let took = clock::now() - left;
-    rig.client.event_loop().wait(&mut nonblocking()).unwrap();
-    rig.client.event_loop().serve(stale, WaitTarget::Nothing);
+    rig.client.event_loop().wait(Idle::Poll).unwrap();
+    rig.client.event_loop().serve(stale);
     assert_eq!(rig.in_flight(), 0, "the ACK was read");
     let after = shortest(&rig);
     assert!(after >= before.min(took), "{after:?} {before:?} {took:?}");
@@ -288,7 +280,7 @@ fn datagram_flood_slows_timeouts_but_does_not_block_them() {
         for _ in 0..DATAGRAMS_PER_ITERATION {
             junk_sender.send_to(&[0; 1], rig.client.udp.local).unwrap();
         }
-        rig.client.event_loop().serve(due, WaitTarget::Nothing);
+        rig.client.event_loop().serve(due);
         assert!(rig.client.udp.received() - before <= iteration * DATAGRAMS_PER_ITERATION);
         let has_fired = |it: &&ConnectionRef| it.lock().deadline > Some(due);
         fired.push(conns.iter().filter(has_fired).count());

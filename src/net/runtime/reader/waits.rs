@@ -1,4 +1,4 @@
-//! [`Waits`]: how the last waits of application threads went, which predicts the next.
+//! [`Waits`]: how the last waits on a leased socket went, which predicts the next.
 
 use std::time::Duration;
 
@@ -7,8 +7,10 @@ use aqueduct_proto::time::Time;
 
 use crate::runtime::busy_poll::Spin;
 use crate::runtime::busy_poll::contention::Contention;
-use crate::runtime::driver_lock::TICK;
 
+/// How long a socket is kept for a thread that is expected to block again at once. The stream's
+/// ACKs may be late by that much. The event loop would compete with the reader of a bulk transfer.
+pub(crate) const KEEP_FOR: Duration = Duration::from_millis(1);
 /// After this many consecutive brief waits, the thread is expected to block again at once.
 const HOT_STREAK: u8 = 8;
 
@@ -28,9 +30,11 @@ pub(crate) struct Wait {
     began: Time,
     /// How long the wait may busy-poll before it sleeps.
     budget: Duration,
-    /// The number of streams that share the background thread's ticks. The more there are, the
-    /// longer each may take between two waits before those ticks cost more than they save.
+    /// The number of streams that share the event loop's checks of kept sockets. The more there are,
+    /// the longer each may take between two waits before those checks cost more than they save.
     sharers: u32,
+    /// Whether busy polling has ended without a datagram.
+    pub(crate) slept: bool,
 }
 
 impl Wait {
@@ -40,7 +44,7 @@ impl Wait {
 }
 
 impl Waits {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Waits {
             spin: Spin::new(),
             contention: Contention::default(),
@@ -55,17 +59,18 @@ impl Waits {
             began,
             budget,
             sharers,
+            slept: false,
         }
     }
 
     /// Records the end of a wait, and returns whether the thread is expected to block again at once.
-    pub(crate) fn end(&mut self, wait: Wait, now: Time, slept: bool, is_streaming: bool) -> bool {
+    pub(crate) fn end(&mut self, wait: Wait, now: Time, is_streaming: bool) -> bool {
         let (period, waited) = (
             now - std::mem::replace(&mut self.ended_at, now),
             now - wait.began,
         );
-        self.spin.on_wait(wait.budget, waited, slept);
-        let is_brief = period < TICK / 2 * wait.sharers || (is_streaming && waited < TICK);
+        self.spin.on_wait(wait.budget, waited, wait.slept);
+        let is_brief = period < KEEP_FOR / 2 * wait.sharers || (is_streaming && waited < KEEP_FOR);
         self.brief = if is_brief {
             self.brief.saturating_add(1)
         } else {

@@ -61,11 +61,6 @@ impl ConnectionRef {
             }
         });
         self.shard.schedule_expendable_check();
-        // This stream's thread may have been admitting connections for a thread in `accept`.
-        let backlog = self.shard.lock().backlog.clone();
-        if backlog.is_some_and(|it| it.acceptors.any()) {
-            self.shard.driver_lock.end_deferral();
-        }
     }
 
     /// Sends any writes that are held for coalescing, and releases the lock.

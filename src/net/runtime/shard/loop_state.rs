@@ -1,4 +1,4 @@
-//! The state of an event loop, which moves between threads with the driver lock.
+//! The state of an event loop.
 //!
 //! Each part keeps its own invariants, and knows nothing of the loop that uses it.
 
@@ -12,7 +12,7 @@ pub(crate) use self::pending::Pending;
 pub(crate) use self::postponed::DATAGRAMS_BEFORE_TIMEOUT;
 pub(crate) use self::postponed::Postponed;
 pub(crate) use self::ready::ReadySockets;
-use crate::runtime::reader::{Reader, Waits};
+use crate::runtime::reader::Reader;
 use crate::runtime::sys::Poll;
 
 /// The state that only the holder of the driver lock may use.
@@ -41,10 +41,6 @@ impl LoopState {
     #[inline]
     pub(crate) fn parts(&mut self) -> (&mut Reader, &mut Work) {
         (&mut self.reader, &mut self.work)
-    }
-
-    pub(crate) fn waits(&mut self) -> &mut Waits {
-        self.reader.waits()
     }
 }
 

@@ -3,9 +3,9 @@
 //! The shard's sockets, mailbox and timer share one epoll descriptor. tokio's reactor watches that
 //! descriptor, and wakes the driver task on any event. Running the event loop requires the driver
 //! lock, which is free between polls of the driver task. A call that cannot wait for data may
-//! then run the loop itself ([`poll_now`]), and so may a blocked thread.
+//! then run the loop itself ([`poll_now`]).
 //!
-//! Invariant: any other task or thread that releases the driver lock wakes the driver task through
+//! Invariant: a stand-in that releases the driver lock wakes the driver task through
 //! the mailbox if there is something left to do. That is the case if the driver task missed an
 //! event while the lock was held, or if work or deadlines remain.
 //!
@@ -24,11 +24,10 @@ use tokio::runtime::{self, Handle};
 use tokio::task::yield_now;
 
 use aqueduct_proto::endpoint::Endpoint;
-use aqueduct_proto::time::Time;
 
 use super::reactor::Registration;
 use super::rescue::Watch;
-use crate::runtime::event_loop::{CONNECTIONS_PER_ITERATION, EventLoop, Flow, WaitOptions};
+use crate::runtime::event_loop::{CONNECTIONS_PER_ITERATION, EventLoop, Flow, Idle};
 use crate::runtime::shard::Shard;
 use crate::runtime::shard::loop_state::LoopState;
 use crate::runtime::shard::task_state::TaskState;
@@ -82,7 +81,7 @@ pub(crate) fn common() -> io::Result<Arc<Shard>> {
 
 fn is_task_driven(shard: &Weak<Shard>) -> bool {
     let shard = shard.upgrade().filter(|shard| !shard.is_inherited());
-    shard.is_some_and(|it| it.driver_lock.is_task_driven() && !it.context.has_ended())
+    shard.is_some_and(|it| it.driver_lock.is_task_driven())
 }
 
 /// Creates a shard and its driver task, without spawning the task.
@@ -250,7 +249,7 @@ fn serve(shard: &Arc<Shard>) -> bool {
 fn advance(shard: &Arc<Shard>) -> Advance {
     match shard.driver_lock.take_for_task() {
         Some(loop_state) => run_iterations(shard, loop_state),
-        None if shard.context.has_ended() || !shard.driver_lock.is_task_driven() => Advance::Ended,
+        None if !shard.driver_lock.is_task_driven() => Advance::Ended,
         None => Advance::Idle,
     }
 }
@@ -259,12 +258,7 @@ fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance
     let mut event_loop = EventLoop::new(shard, &mut loop_state);
     let flushes = event_loop.flushes();
     for _ in 0..ITERATIONS_PER_POLL {
-        // Neither sleep nor busy-poll here, because the reactor does the waiting.
-        let mut options = WaitOptions {
-            limit: Some(Time::ZERO),
-            ..WaitOptions::default()
-        };
-        if event_loop.iterate(&mut options) == Flow::Stop {
+        if event_loop.iterate(Idle::Poll) == Flow::Stop {
             return stop(shard, loop_state);
         }
         if !event_loop.has_more()
@@ -273,7 +267,7 @@ fn run_iterations(shard: &Arc<Shard>, mut loop_state: Box<LoopState>) -> Advance
             break;
         }
     }
-    let has_more = event_loop.has_more() || !event_loop.arm_timer();
+    let has_more = event_loop.has_more() || event_loop.arm_timer().is_some();
     let was_missed = shard.driver_lock.release_from_task(loop_state);
     if has_more || was_missed {
         Advance::Busy

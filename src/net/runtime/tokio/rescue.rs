@@ -252,8 +252,7 @@ impl Worker {
         let Some(entry) = self.entries.get_mut(&key) else {
             return;
         };
-        let is_task_driven =
-            |it: &Arc<Shard>| it.driver_lock.is_task_driven() && !it.context.has_ended();
+        let is_task_driven = |it: &Arc<Shard>| it.driver_lock.is_task_driven();
         let Some(shard) = entry.shard.upgrade().filter(is_task_driven) else {
             return;
         };

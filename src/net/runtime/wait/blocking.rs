@@ -1,27 +1,20 @@
 //! Blocks a thread until an operation can complete.
-
-use std::sync::Arc;
-use std::time::Duration;
+//!
+//! The thread sleeps on its stream's socket if it can borrow that, and otherwise on a condition
+//! variable. It never runs the event loop.
 
 use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::connection::Connection;
-use aqueduct_proto::time::Time;
 
-use super::Waiting;
 use super::leased::Borrowing;
-use crate::runtime::accept_queue::QueueState;
 use crate::runtime::connection::{ConnectionState, Options, Side};
-use crate::runtime::driver_lock::WaitTarget;
+use crate::runtime::shard::Backlog;
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
-use crate::runtime::shard::{Backlog, Shard};
-use crate::runtime::sys::{MutexGuard, clock, current_id};
+use crate::runtime::sys::clock;
 use crate::runtime::waiters::{Blocked, Limit};
 
 /// With at least this many bytes buffered, a wait counts as part of a bulk transfer.
 const STREAMING_MIN: u64 = 16 << 10;
-/// How long a thread in `accept` waits as a candidate for the driver lock. After that, connections are
-/// too rare for the saved wakeup to matter, and a stream's thread makes better use of the lock.
-const ACCEPT_DRIVES_FOR: Duration = Duration::from_millis(50);
 
 fn is_streaming(side: Side, connection: &Connection) -> bool {
     match side {
@@ -52,9 +45,6 @@ impl ConnectionRef {
         if self.shard.is_inherited() {
             return Err(Blocked::Forked);
         }
-        // Dropping `waiting` locks connections. It is declared before the lock guard, so that it is
-        // dropped after the guard.
-        let mut waiting: Option<Waiting> = None;
         let mut borrowing: Option<Borrowing> = None;
         let mut state = self.lock();
         let (mut deadline, mut has_blocked, mut in_bulk) = (None, false, false);
@@ -94,20 +84,15 @@ impl ConnectionRef {
             (state, in_time) = match &mut borrowing {
                 Some(borrowing) => borrowing.wait(state, until),
                 None => {
-                    let waiting = waiting.get_or_insert_with(|| {
-                        let target = WaitTarget::Packet(self.handle);
-                        Waiting::enter(&self.shard, target, busy_poll(state.connection()))
-                    });
-                    self.wait_as(waiting, side, state, until)
+                    self.rely_on_event_loop(&mut state);
+                    state.compact();
+                    self.waiters(side).wait(state, until)
                 }
             };
             if !in_time {
                 break Err(Blocked::TimedOut);
             }
         };
-        if let Some(waiting) = &mut waiting {
-            waiting.is_streaming = in_bulk;
-        }
         if let Some(borrowing) = borrowing {
             borrowing.finish(&mut state, in_bulk);
         }
@@ -116,95 +101,21 @@ impl ConnectionRef {
         }
         outcome
     }
-
-    /// Waits once, by driving the event loop, acquiring the driver lock or sleeping. Returns false
-    /// if `until` has passed.
-    fn wait_as<'s>(
-        &'s self,
-        waiting: &mut Waiting,
-        side: Side,
-        mut state: MutexGuard<'s, ConnectionState>,
-        until: Option<Time>,
-    ) -> (MutexGuard<'s, ConnectionState>, bool) {
-        self.rely_on_event_loop(&mut state);
-        if waiting.is_follower() {
-            state.compact();
-            return self.waiters(side).wait(state, until);
-        }
-        if until.is_some_and(|until| until <= clock::now()) {
-            return (state, false);
-        }
-        // While this is set, a thread that changes the connection also wakes the event loop,
-        // because this thread is not waiting on the condition variable.
-        state.driver = Some(current_id());
-        drop(state);
-        waiting.drive(until);
-        let mut state = self.lock();
-        state.driver = None;
-        (state, true)
-    }
 }
 
 impl Backlog {
     /// Waits for the oldest queued connection, and also returns whether the queue was full.
-    ///
-    /// `shard` is the listener's shard if it has only one. The thread may then drive its event
-    /// loop, for up to [`ACCEPT_DRIVES_FOR`].
-    pub(crate) fn accept(
-        &self,
-        mut shard: Option<&Arc<Shard>>,
-        limit: Limit,
-    ) -> Result<(OwnedConnection, bool), Blocked> {
-        // Dropping `waiting` locks connections. It is declared before the lock guard, so that it is
-        // dropped after the guard.
-        let mut waiting: Option<(Waiting, Time)> = None;
+    pub(crate) fn accept(&self) -> Result<(OwnedConnection, bool), Blocked> {
         let mut state = self.lock();
-        let limit = if state.nonblocking { Limit::Now } else { limit };
-        let deadline = match limit {
-            Limit::After(wait) => Some(clock::now() + wait),
-            Limit::Now | Limit::Never => None,
-        };
+        let is_nonblocking = state.nonblocking;
         loop {
             if let Some(outcome) = self.pop(&mut state) {
                 return outcome;
             }
-            if limit == Limit::Now {
+            if is_nonblocking {
                 return Err(Blocked::Nonblocking);
             }
-            if let Some(shard) = shard.take() {
-                let entered = Waiting::enter(shard, WaitTarget::Accept, self.config.busy_poll());
-                let until = clock::now() + ACCEPT_DRIVES_FOR;
-                waiting = Some((entered, deadline.map_or(until, |it| it.min(until))));
-            }
-            let in_time;
-            (state, in_time) = match &mut waiting {
-                Some((waiting, until)) => self.wait_as(waiting, state, Some(*until)),
-                None => self.acceptors.wait(state, deadline),
-            };
-            if !in_time {
-                drop(state);
-                drop(waiting.take().ok_or(Blocked::TimedOut)?);
-                state = self.lock();
-            }
+            state = self.acceptors.wait(state, None).0;
         }
-    }
-
-    /// Waits once, by driving the event loop, acquiring the driver lock or sleeping. Returns false
-    /// if `until` has passed.
-    fn wait_as<'s>(
-        &'s self,
-        waiting: &mut Waiting,
-        state: MutexGuard<'s, QueueState<OwnedConnection>>,
-        until: Option<Time>,
-    ) -> (MutexGuard<'s, QueueState<OwnedConnection>>, bool) {
-        if waiting.is_follower() {
-            return self.acceptors.wait(state, until);
-        }
-        if until.is_some_and(|until| until <= clock::now()) {
-            return (state, false);
-        }
-        drop(state);
-        waiting.drive(until);
-        (self.lock(), true)
     }
 }

@@ -7,13 +7,13 @@ use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Transport;
 
-use super::Driving;
+use crate::runtime::busy_poll;
 use crate::runtime::connection::ConnectionState;
 use crate::runtime::connection::lease::{Borrowed, Lease};
 use crate::runtime::context::leases::Borrower;
 use crate::runtime::context::mailbox::Command;
-use crate::runtime::driver_lock::WaitTarget;
-use crate::runtime::event_loop::EventLoop;
+use crate::runtime::event_loop::{EventLoop, LeasedWait};
+use crate::runtime::reader::Wait;
 use crate::runtime::shard::connection_ref::ConnectionRef;
 use crate::runtime::shard::loop_state::Work;
 use crate::runtime::sys::leasing::Permit;
@@ -29,7 +29,7 @@ thread_local! {
 pub(super) struct Borrowing<'c> {
     conn: &'c ConnectionRef,
     borrowed: Box<Borrowed>,
-    driving: Driving,
+    wait: Wait,
     _borrower: Borrower<'c>,
 }
 
@@ -40,18 +40,17 @@ impl<'c> Borrowing<'c> {
         state: &mut ConnectionState,
         busy_poll: BusyPoll,
     ) -> Option<Self> {
-        let mut borrowed = conn.borrow_socket(state)?;
+        let borrowed = conn.borrow_socket(state)?;
         let leases = &conn.shard.context.leases;
         let borrower = leases.enter();
-        let busy_poll = super::busy_poll_mode(busy_poll, borrower.is_alone);
+        let mode = match busy_poll::mode(busy_poll) {
+            // The other waiting threads need the CPU.
+            BusyPoll::Adaptive if !borrower.is_alone => BusyPoll::Off,
+            mode => mode,
+        };
         Some(Borrowing {
             conn,
-            driving: Driving::begin(
-                WaitTarget::Nothing,
-                borrowed.reader.waits(),
-                busy_poll,
-                leases.count(),
-            ),
+            wait: borrowed.waits.begin(mode, clock::now(), leases.count()),
             borrowed,
             _borrower: borrower,
         })
@@ -68,17 +67,24 @@ impl<'c> Borrowing<'c> {
             return (state, false);
         }
         drop(state);
-        let (shard, options) = (&self.conn.shard, &mut self.driving.options);
+        let shard = &self.conn.shard;
         let Borrowed {
             udp,
             reader,
+            waits,
             has_unread,
             ..
         } = &mut *self.borrowed;
-        options.limit = until;
+        let mut wait = LeasedWait {
+            udp,
+            has_unread,
+            until,
+            wait: &mut self.wait,
+            contention: waits.contention(),
+        };
         let mut work = WORK.try_with(Cell::take).ok().flatten().unwrap_or_default();
-        let received = EventLoop::with(shard, reader, &mut work)
-            .guard(|it| it.serve_leased(udp, has_unread, options));
+        let received =
+            EventLoop::with(shard, reader, &mut work).guard(|it| it.serve_leased(&mut wait));
         _ = WORK.try_with(|it| it.set(received.and(Some(work))));
         let mut state = self.conn.lock();
         match received {
@@ -94,7 +100,7 @@ impl<'c> Borrowing<'c> {
     /// Records how the wait went, and gives up the socket.
     pub(super) fn finish(mut self, state: &mut ConnectionState, is_streaming: bool) {
         let now = clock::now();
-        let is_hot = (self.driving).end(self.borrowed.reader.waits(), now, is_streaming);
+        let is_hot = self.borrowed.waits.end(self.wait, now, is_streaming);
         self.conn.return_socket(state, self.borrowed, is_hot, now);
     }
 }
@@ -104,10 +110,7 @@ impl ConnectionRef {
     #[cold]
     pub(super) fn try_lease(&self) {
         match self.new_lease() {
-            Ok(lease) => {
-                self.begin_lease(lease, clock::now());
-                self.shard.driver_lock.end_deferral();
-            }
+            Ok(lease) => self.begin_lease(lease, clock::now()),
             Err(error) => aqueduct_proto::log!(TRACE, %error, "a stream cannot lease a socket"),
         }
     }

@@ -22,7 +22,6 @@ impl ConnectionRef {
         cx: &mut Context<'_>,
         mut attempt: impl FnMut(&mut ConnectionState) -> Option<T>,
     ) -> Poll<Result<T, Blocked>> {
-        self.shard.expect_tasks();
         // The replaced wakers are dropped on return, after the connection's lock has been released.
         let mut replaced = [const { None }; N];
         let outcome = self.try_here(

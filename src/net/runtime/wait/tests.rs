@@ -1,15 +1,14 @@
-//! Who receives for a blocked thread. The tests stop event loops by holding their driver locks.
+//! Who receives for a blocked thread.
 
-use std::io::{Read, Write};
-use std::sync::Arc;
+use std::io::{ErrorKind, Read, Write};
+use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::Duration;
 
-use aqueduct_proto::config::{BusyPoll, Config};
+use aqueduct_proto::config::Config;
 use aqueduct_testkit::wait::{assert_bytes, bytes, eventually, with_watchdog};
 
-use super::Waiting;
-use crate::runtime::driver_lock::{Role, WaitTarget};
+use crate::runtime::context::mailbox::Command;
 use crate::runtime::shard::Shard;
 use crate::runtime::thread::shards;
 use crate::{Listener, Stream};
@@ -21,13 +20,22 @@ fn request(mut stream: &Stream, seed: u64) {
     assert_bytes(seed, &response);
 }
 
-/// Takes the driver lock without running the loop, unless another thread has it.
-fn stop_loop(shard: &Arc<Shard>) -> Option<Waiting<'_>> {
-    let mut waiting = Waiting::enter(shard, WaitTarget::Nothing, BusyPoll::Off);
-    if waiting.ticket.role() == Role::Requester {
-        waiting.drive(None);
+/// Keeps an event loop from running, until it is dropped.
+struct Paused(Arc<Barrier>);
+
+impl Paused {
+    fn new(shard: &Arc<Shard>) -> Self {
+        let barrier = Arc::new(Barrier::new(2));
+        shard.context.mailbox.send(Command::Pause(barrier.clone()));
+        barrier.wait();
+        Paused(barrier)
     }
-    (waiting.ticket.role() == Role::Driver).then_some(waiting)
+}
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        self.0.wait();
+    }
 }
 
 #[test]
@@ -46,7 +54,7 @@ fn busy_stream_needs_no_event_loop_for_its_requests() {
             "the streams have leases, and their loops are stopped",
             || {
                 (0..100).for_each(|seed| request(&client, seed));
-                stopped = Option::<Vec<_>>::from_iter(shards.iter().map(stop_loop));
+                stopped = Some(shards.each_ref().map(Paused::new));
                 stopped.take_if(|_| !shards.iter().all(|it| it.context.leases.count() > 0));
                 stopped.is_some()
             },
@@ -60,18 +68,21 @@ fn busy_stream_needs_no_event_loop_for_its_requests() {
 }
 
 #[test]
-fn idle_acceptor_leaves_the_driver_lock_to_others() {
+fn quiet_stream_waits_for_the_event_loop() {
     with_watchdog(|| {
         let listener = Listener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let _first = Stream::connect(address).unwrap();
-        let (server, _) = listener.accept().unwrap();
-        let shard = &server.conn().shard;
-        let acceptor = thread::spawn(move || listener.accept().map(drop));
-        // By then, the acceptor has most likely taken the lock.
-        thread::park_timeout(Duration::from_millis(20));
-        eventually("the lock is available", || stop_loop(shard).is_some());
-        let _second = Stream::connect(address).unwrap();
-        acceptor.join().unwrap().unwrap();
+        let mut client = Stream::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut server, _) = listener.accept().unwrap();
+        let (paused, mut got) = (Paused::new(&server.conn().shard), [0; 256]);
+        client.write_all(&bytes(1, 256)).unwrap();
+        (server.set_read_timeout(Some(Duration::from_millis(20)))).unwrap();
+        assert_eq!(
+            server.read(&mut got).unwrap_err().kind(),
+            ErrorKind::WouldBlock
+        );
+        drop(paused);
+        server.set_read_timeout(None).unwrap();
+        server.read_exact(&mut got).unwrap();
+        assert_bytes(1, &got);
     });
 }

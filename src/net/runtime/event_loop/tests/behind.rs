@@ -85,15 +85,13 @@ fn no_timer_fires_while_its_ack_waits_in_the_queue() {
     );
     while ours.0.info().bytes_received == 0 {
         client.event_loop().ready.add(&ours.0.udp().clone());
-        client
-            .event_loop()
-            .receive(clock::now(), WaitTarget::Nothing);
+        client.event_loop().receive(clock::now());
     }
     // The probe carries the ACK.
     ours.0.with(|state, _| state.connection().probe());
     let due = theirs.0.lock().connection().poll_timeout().unwrap().at + Duration::from_secs(1);
     while !theirs.0.lock().connection().is_all_acked() {
         assert_eq!(theirs.0.info().pto_count, 0);
-        server.event_loop().serve(due, WaitTarget::Nothing);
+        server.event_loop().serve(due);
     }
 }

@@ -48,10 +48,6 @@ impl Pending {
         self.admitted += 1;
     }
 
-    pub(crate) fn has_admitted(&self) -> bool {
-        self.admitted > 0
-    }
-
     pub(crate) fn take_admitted(&mut self) -> usize {
         std::mem::take(&mut self.admitted)
     }

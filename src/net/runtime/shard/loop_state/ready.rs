@@ -19,16 +19,12 @@ const SKIPPED_POLLS_MAX: u32 = 8;
 pub(crate) struct ReadySockets {
     /// Sockets that may be readable, served round-robin.
     queue: VecDeque<Arc<Udp>>,
-    /// Whether the queue has datagrams that polling will not report again.
-    has_consumed_event: bool,
     /// Set while the loop is behind with a socket, which stays in the queue meanwhile.
     read_ahead: Option<ReadAhead>,
     /// The bulk senders that the loop has served since it last emptied its sockets.
     bulk_senders: Vec<Handle>,
     /// Sockets whose error queue may have entries.
     with_errors: Vec<Arc<Udp>>,
-    /// The last active socket, which busy polling reads directly.
-    hot: Option<Arc<Udp>>,
     skipped_polls: u32,
 }
 
@@ -39,13 +35,6 @@ impl ReadySockets {
         if !udp.is_ready.swap(true, Relaxed) {
             self.queue.push_back(udp.clone());
         }
-    }
-
-    /// Queues a socket that a poll has reported.
-    #[inline]
-    pub(crate) fn on_event(&mut self, udp: &Arc<Udp>) {
-        self.has_consumed_event = true;
-        self.add(udp);
     }
 
     /// Takes the socket whose turn it is, and the datagrams that were read ahead from it, if any.
@@ -70,8 +59,6 @@ impl ReadySockets {
 
     /// Takes back what is left of the datagrams that were read ahead.
     pub(crate) fn keep(&mut self, ahead: ReadAhead) {
-        // No event will report them.
-        self.has_consumed_event = true;
         self.read_ahead = Some(ahead).filter(|it| !it.is_empty());
     }
 
@@ -79,7 +66,6 @@ impl ReadySockets {
     #[inline]
     pub(crate) fn end_round(&mut self) -> bool {
         if self.queue.is_empty() {
-            self.has_consumed_event = false;
             self.bulk_senders.clear();
         }
         self.queue.is_empty()
@@ -91,10 +77,6 @@ impl ReadySockets {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
-    }
-
-    pub(crate) fn has_consumed_event(&self) -> bool {
-        self.has_consumed_event
     }
 
     /// Returns whether an iteration may read the queued sockets without polling first, and counts it.
@@ -125,19 +107,6 @@ impl ReadySockets {
 
     pub(crate) fn take_with_errors(&mut self) -> Vec<Arc<Udp>> {
         std::mem::take(&mut self.with_errors)
-    }
-
-    /// Directs busy polling at a socket.
-    #[inline]
-    pub(crate) fn set_hot(&mut self, udp: &Arc<Udp>) {
-        if self.hot.as_ref().is_none_or(|hot| !Arc::ptr_eq(hot, udp)) {
-            self.hot = Some(udp.clone());
-        }
-    }
-
-    /// Queues the last active socket. Returns false if there is none.
-    pub(crate) fn add_hot(&mut self) -> bool {
-        self.hot.clone().map(|hot| self.add(&hot)).is_some()
     }
 
     /// Starts reading ahead, if the last active socket is a shared one and still readable.
