@@ -130,31 +130,53 @@ fn only_busy_streams_have_dedicated_sockets() {
     });
 }
 
+/// Both ends of a stream are in this process, so each connection needs two leases.
+#[test]
+fn leases_exist_only_while_every_busy_stream_can_have_one() {
+    isolated(|| {
+        let (listener, port) = listener("127.0.0.1:0", 1);
+        let connect = |_| served(&listener, Stream::connect(("127.0.0.1", port)));
+        let (few, more) = ([0; 4].map(connect), [0; 4].map(connect));
+        let before = descriptors();
+        while_busy(&few, || {
+            let has_all = || dedicated(port).len() == few.len();
+            eventually("the few have leases", has_all);
+            while_busy(&more, || {
+                eventually("all leases end", || descriptors() <= before);
+            });
+            eventually("the few have them again", has_all);
+        });
+    });
+}
+
 #[test]
 fn leases_take_a_bounded_share_of_the_descriptors() {
     const LIMIT: usize = 128;
     isolated_with_limit(LIMIT, || {
         let (listener, port) = listener("127.0.0.1:0", 1);
         let connect = |_| served(&listener, Stream::connect(("127.0.0.1", port)));
-        let streams = Vec::from_iter((0..8).map(connect));
+        let streams = Vec::from_iter((0..4).map(connect));
         let before = descriptors();
-        let is_leased = |count: usize| descriptors() >= before + 2 * count;
-        let run_all = || {
+        let run = |streams: &[Stream]| {
             thread::scope(|scope| {
-                for stream in &streams {
+                for stream in streams {
                     scope.spawn(|| requests(stream, 100));
                 }
             });
         };
-        while_busy(&streams, || eventually("four leases", || is_leased(4)));
-        run_all();
+        until_dedicated(&streams[..2], port);
+        run(&streams);
         // A dedicated socket closes a moment after its lease has ended.
         assert!(descriptors() <= before + 4 * (LIMIT / 32));
-        eventually("the leases end", || descriptors() <= before);
+        while_busy(&streams, || {
+            eventually("the leases end", || descriptors() <= before);
+        });
 
         let open = |_| fs::File::open("/dev/null").expect("a descriptor");
         let files = Vec::from_iter((0..LIMIT / 2).map(open));
-        run_all();
+        // The streams above count as busy for up to half a second.
+        thread::park_timeout(Duration::from_millis(500));
+        run(&streams[..1]);
         assert!(descriptors() <= before + files.len(), "half are in use");
     });
 }

@@ -25,19 +25,24 @@ use aqueduct_proto::time::Time;
 use super::{ConnectionState, SharedConnection, Udp};
 use crate::runtime::context::{ShardContext, WAKER};
 use crate::runtime::reader::{KEEP_FOR, Reader, Waits};
-use crate::runtime::sys::leasing::{CAN_LEASE, Permit};
+use crate::runtime::sys::leasing::{CAN_LEASE, Permit, count_busy, has_enough};
 use crate::runtime::sys::{Poll, ThreadId, Waker, current_id};
 
 /// A stream gets a lease after this many waits within a [`PERIOD`], which would have saved more than
 /// a lease costs to set up. It keeps the lease while its threads receive as often. The concurrency
 /// model has only short scenarios.
 const WAITS_MIN: u8 = if cfg!(model) { 2 } else { 32 };
+/// A stream competes for a lease after this many waits within a [`PERIOD`]. It is more than a
+/// connection for one request needs. It is far below [`WAITS_MIN`], so that a stream still counts when
+/// the leases of others have slowed it down.
+const WAITS_BUSY: u8 = 4;
+/// All streams count their waits in the same periods, which begin at multiples of this.
 const PERIOD: Duration = Duration::from_millis(250);
 
 /// A stream's lease, and the count of waits that decides whether it has one.
 #[derive(Debug, Default)]
 pub(crate) struct Leasing {
-    /// The start of the current [`PERIOD`].
+    /// The start of the [`PERIOD`] that `waits` is about.
     since: Time,
     waits: u8,
     /// A dedicated socket has received for other connections too, so the stream gets no other.
@@ -122,15 +127,32 @@ impl Leasing {
     /// Counts a call that is about to block. Returns true if the stream should now get a lease, which
     /// happens at most once in a [`PERIOD`].
     pub(crate) fn on_blocked(&mut self, clock: impl FnOnce() -> Time) -> bool {
-        if !CAN_LEASE || self.lease.is_some() || self.is_peer_shared {
+        if !CAN_LEASE || self.lease.is_some() {
             return false;
         }
         let now = clock();
         if now >= self.since + PERIOD {
-            (self.since, self.waits) = (now, 0);
+            self.begin_period(now);
         }
+        self.count_wait();
+        self.waits == WAITS_MIN && !self.is_peer_shared && has_enough(self.period())
+    }
+
+    fn begin_period(&mut self, now: Time) {
+        let elapsed = Duration::from_nanos(now.as_nanos() % PERIOD.as_nanos() as u64);
+        (self.since, self.waits) = (now - elapsed, 0);
+    }
+
+    /// Returns the number of the current period. It wraps around.
+    fn period(&self) -> u32 {
+        (self.since.as_nanos() / PERIOD.as_nanos() as u64) as u32
+    }
+
+    fn count_wait(&mut self) {
         self.waits = self.waits.saturating_add(1);
-        self.waits == WAITS_MIN
+        if self.waits == WAITS_BUSY {
+            count_busy(self.period());
+        }
     }
 
     /// Returns when [`SharedConnection::check_lease`] must be called.
@@ -163,22 +185,21 @@ impl Leasing {
 
 impl SharedConnection {
     /// Starts a lease, unless the connection has ended or has got another meanwhile.
-    pub(in crate::runtime) fn begin_lease(&self, lease: Lease, now: Time) {
+    pub(in crate::runtime) fn begin_lease(&self, lease: Lease) {
         let mut state = self.lock();
         self.context.leases.on_begin();
         if state.closed || state.orphaned || state.leasing.lease.is_some() {
             return self.dispose(lease);
         }
-        (state.leasing.since, state.leasing.waits) = (now, 0);
         state.leasing.lease = Some(Box::new(lease));
-        self.advance_deadline(&mut state, now + PERIOD);
+        let end = state.leasing.since + PERIOD;
+        self.advance_deadline(&mut state, end);
     }
 
     /// Leaves the socket to the event loop for good, and wakes a thread that holds it.
     pub(in crate::runtime) fn end_lease(&self, state: &mut ConnectionState) {
         state.leasing.other_holder().inspect(|it| wake(it));
         if let Some(lease) = state.leasing.lease.take() {
-            state.leasing.waits = 0;
             state.leasing.is_peer_shared = lease.udp.is_peer_shared();
             self.dispose(*lease);
         }
@@ -207,7 +228,9 @@ impl SharedConnection {
     pub(in crate::runtime) fn on_leased_wait(&self, state: &mut ConnectionState, datagrams: usize) {
         let remote = state.connection().current_remote();
         let leasing = &mut state.leasing;
-        leasing.waits = leasing.waits.saturating_add((datagrams > 0).into());
+        if datagrams > 0 {
+            leasing.count_wait();
+        }
         if (leasing.lease.as_ref()).is_some_and(|it| it.is_stale(remote)) {
             self.end_lease(state);
         }
@@ -246,7 +269,8 @@ impl SharedConnection {
         }
     }
 
-    /// Takes back a socket whose thread has not returned, and ends a lease that is rarely used.
+    /// Takes back a socket whose thread has not returned, and ends a lease that is rarely used or that
+    /// not every busy stream can have.
     pub(super) fn check_lease(&self, state: &mut ConnectionState, now: Time) {
         let Some(lease) = &mut state.leasing.lease else {
             return;
@@ -255,8 +279,9 @@ impl SharedConnection {
             self.rely_on_event_loop(state);
         }
         if now >= state.leasing.since + PERIOD {
-            state.leasing.since = now;
-            if std::mem::take(&mut state.leasing.waits) < WAITS_MIN {
+            let was_used = state.leasing.waits >= WAITS_MIN;
+            state.leasing.begin_period(now);
+            if !was_used || !has_enough(state.leasing.period()) {
                 self.end_lease(state);
             }
         }

@@ -1,9 +1,12 @@
 //! Where a stream can lease its socket, and how many streams may.
 //!
+//! Once the CPU is full, each thread with a lease gets as much of it as the event loop, which
+//! receives for all other streams. So leases exist only while every busy stream can have one.
+//!
 //! A leased socket is registered with two polls, which only Linux's socket allows.
 
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 
 use super::Poll;
 #[cfg(model)]
@@ -18,14 +21,65 @@ pub(crate) const CAN_LEASE: bool = cfg!(any(
     all(target_os = "linux", not(feature = "_portable"))
 ));
 
-/// The most leases of a process. With more busy streams, the event loop finds several datagrams in
-/// each iteration, and so needs fewer wakeups for each.
-const LEASES_MAX: usize = 64;
+/// The most leases of a process. With more busy streams, the event loop is as fast, because it finds
+/// several datagrams in each iteration.
+const LEASES_MAX: usize = 8;
 /// A process has at most one lease for this many descriptors of its limit.
 const DESCRIPTORS_PER_LEASE: usize = 32;
 
-/// The number of permits in the process.
-static GRANTED: AtomicUsize = AtomicUsize::new(0);
+#[cfg(not(model))]
+static DEMAND: Demand = Demand::new();
+#[cfg(model)]
+shuttle::lazy_static! {
+    static ref DEMAND: Demand = Demand::new();
+}
+
+/// The leases of a process, and the streams that compete for them.
+struct Demand {
+    granted: AtomicUsize,
+    /// The busy streams of the last even and the last odd period. The low byte has their number, and
+    /// the rest that of the period. A lock could stay taken in a forked child.
+    busy: [AtomicU32; 2],
+}
+
+impl Demand {
+    const fn new() -> Self {
+        Demand {
+            granted: AtomicUsize::new(0),
+            busy: [const { AtomicU32::new(0) }; 2],
+        }
+    }
+
+    fn add_busy(&self, period: u32) {
+        let add = |old| (period << 8) | u32::from(count_in(period, old).saturating_add(1));
+        self.busy[period as usize % 2].update(Relaxed, Relaxed, add);
+    }
+
+    /// Returns the number of busy streams in this period or the one before, whichever is larger.
+    fn busy(&self, period: u32) -> usize {
+        let count = |period| count_in(period, self.busy[period as usize % 2].load(Relaxed));
+        count(period).max(count(period.wrapping_sub(1))).into()
+    }
+}
+
+/// Decodes an element of [`Demand::busy`], which is 0 if it is about another period.
+fn count_in(period: u32, encoded: u32) -> u8 {
+    u8::try_from(encoded ^ (period << 8)).unwrap_or(0)
+}
+
+/// Counts a stream as busy in the period with this number. Call it at most once for each.
+pub(crate) fn count_busy(period: u32) {
+    DEMAND.add_busy(period);
+}
+
+/// Whether the process has a lease for each of its busy streams.
+pub(crate) fn has_enough(period: u32) -> bool {
+    DEMAND.busy(period) <= leases_max()
+}
+
+fn leases_max() -> usize {
+    LEASES_MAX.min(descriptor_limit() / DESCRIPTORS_PER_LEASE)
+}
 
 /// The right to use the descriptors of one lease.
 #[derive(Debug)]
@@ -35,15 +89,14 @@ impl Permit {
     /// Returns a permit and the lease's poll. It fails if half of the descriptors are in use,
     /// because the application needs the rest more.
     pub(crate) fn acquire() -> io::Result<(Permit, Poll)> {
-        let limit = descriptor_limit();
-        let max = LEASES_MAX.min(limit / DESCRIPTORS_PER_LEASE);
+        let max = leases_max();
         let add = |granted| (granted < max).then_some(granted + 1);
-        let added = GRANTED.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let added = DEMAND.granted.try_update(Relaxed, Relaxed, add);
         added.map_err(|_| io::ErrorKind::QuotaExceeded)?;
         let permit = Permit(());
         let poll = Poll::new()?;
         #[cfg(all(target_os = "linux", not(model)))]
-        if super::process::free_descriptors(&poll) < limit / 2 {
+        if super::process::free_descriptors(&poll) < descriptor_limit() / 2 {
             return Err(io::ErrorKind::QuotaExceeded.into());
         }
         Ok((permit, poll))
@@ -52,7 +105,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        GRANTED.fetch_sub(1, Ordering::Relaxed);
+        DEMAND.granted.fetch_sub(1, Relaxed);
     }
 }
 
@@ -79,4 +132,21 @@ pub(crate) fn mute(
 #[cfg(not(any(target_os = "linux", model)))]
 pub(crate) fn mute(_: &Registry, _: &mut Socket, _: Token, _: Interest) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_streams_count_in_their_period_and_the_next() {
+        for first in [0, 7, (1 << 24) - 1] {
+            let demand = Demand::new();
+            (0..300).for_each(|_| demand.add_busy(first));
+            (0..3).for_each(|_| demand.add_busy(first + 1));
+            assert_eq!([1, 2, 3].map(|it| demand.busy(first + it)), [255, 3, 0]);
+            demand.add_busy(first + 2);
+            assert_eq!([2, 3].map(|it| demand.busy(first + it)), [3, 1]);
+        }
+    }
 }

@@ -110,7 +110,7 @@ impl ConnectionRef {
     #[cold]
     pub(super) fn try_lease(&self) {
         match self.new_lease() {
-            Ok(lease) => self.begin_lease(lease, clock::now()),
+            Ok(lease) => self.begin_lease(lease),
             Err(error) => aqueduct_proto::log!(TRACE, %error, "a stream cannot lease a socket"),
         }
     }
