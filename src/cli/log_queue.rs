@@ -57,11 +57,14 @@ impl Write for Log {
     }
 }
 
-/// Makes later writes return at once. The program must call [`finish`] before it exits.
+/// Makes later writes return at once. The program must call [`finish`] before it exits, and its
+/// `tracing` subscriber must write only to a [`Log`].
 pub(crate) fn write_in_background() -> io::Result<()> {
     let (queue, messages) = channel();
     crate::threads::spawn(move || write_queued(messages, Log::write_now))?;
     QUEUE.get_or_init(|| queue);
+    // The library's events then keep their order among the other lines, and `finish` waits for them.
+    aqueduct_net::bypass_log_queue();
     Ok(())
 }
 

@@ -37,6 +37,9 @@ pub mod tokio;
 #[cfg(feature = "tokio")]
 mod weak;
 
+#[cfg(not(model))]
+#[doc(hidden)]
+pub use self::log::bypass_log_queue;
 pub use close::{CloseError, Closed};
 pub use delivery::Delivered;
 pub use endpoint::{Endpoint, EndpointBuilder, Report};

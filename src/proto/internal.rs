@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::error::SecureError;
-pub use crate::log::{Event as LogEvent, defer, set_sink as set_log_sink};
+pub use crate::log::{Event as LogEvent, Sink as LogSink, defer, set_sink as set_log_sink};
 
 /// Returns a copy of `config` that verifies `host`, or `None` if it does not verify hosts.
 ///

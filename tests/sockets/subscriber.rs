@@ -1,13 +1,16 @@
 //! The application's `tracing` subscriber and trace outputs cannot stop the event loop.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::net::UdpSocket;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread;
 
 use aqueduct::trace::Traces;
 use aqueduct::{Config, Listener, Stream};
 use aqueduct_testkit::wait::{eventually, with_watchdog};
 use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use crate::isolated;
 
@@ -56,8 +59,6 @@ fn serve_beside_subscriber() {
         (client, server)
     };
     let (collector, log) = open();
-    // A host with small buffers has been warned by now.
-    eventually("earlier events are emitted", || !has_log_thread());
     let subscriber = tracing_subscriber::fmt().with_max_level(Level::WARN);
     let subscriber = subscriber.with_writer(std::sync::Arc::new(Output(log)));
     tracing::subscriber::set_global_default(subscriber.finish()).expect("the first");
@@ -89,6 +90,58 @@ fn connect_in_a_span() {
     let mut lines = BufReader::new(collector).lines().map_while(Result::ok);
     let line = lines.find(|it| it.contains("no space")).expect("a warning");
     assert!(line.contains("request_17"), "{line}");
+}
+
+/// Causes a warning, and the verbose event for a stray datagram.
+fn cause_events() {
+    let config = Config::new().with_traces(Traces::new(|_| Err(io::Error::other("no space"))));
+    let listener = Listener::bind_with("127.0.0.1:0", &config).expect("a free port");
+    let address = listener.local_addr().expect("bound");
+    let stray = UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    stray.send_to(&[0; 40], address).expect("a route");
+    // The listener reads its datagrams in order.
+    let _client = Stream::connect(address).expect("a listener");
+    listener.accept().expect("a connection");
+}
+
+#[test]
+fn events_that_no_subscriber_wants_start_no_thread() {
+    isolated(|| {
+        cause_events();
+        let filter = Targets::new().with_target("my_program", Level::TRACE);
+        let subscriber = tracing_subscriber::registry().with(tracing_subscriber::fmt::layer());
+        subscriber.with(filter).init();
+        cause_events();
+        assert!(!has_log_thread());
+    });
+}
+
+/// Wants the verbose events of the library, once it is on.
+struct Logger(AtomicBool);
+
+impl log::Log for Logger {
+    fn enabled(&self, event: &log::Metadata<'_>) -> bool {
+        let is_verbose = event.level() > log::Level::Info;
+        self.0.load(SeqCst) && is_verbose && event.target().starts_with("aqueduct")
+    }
+
+    fn log(&self, _: &log::Record<'_>) {}
+    fn flush(&self) {}
+}
+
+/// The thread emits them, and `tracing` passes them on if the program enables its `log` feature.
+#[test]
+fn verbose_events_are_emitted_if_a_logger_wants_them() {
+    static LOGGER: Logger = Logger(AtomicBool::new(false));
+    isolated(|| {
+        log::set_logger(&LOGGER).expect("the first");
+        log::set_max_level(log::LevelFilter::Trace);
+        cause_events();
+        assert!(!has_log_thread());
+        LOGGER.0.store(true, SeqCst);
+        cause_events();
+        eventually("the thread starts", has_log_thread);
+    });
 }
 
 fn has_log_thread() -> bool {

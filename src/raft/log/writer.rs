@@ -74,7 +74,7 @@ impl Writer {
         }
         let (jobs, waiting) = mpsc::channel();
         let thread = thread::Builder::new()
-            .name("aqueduct-log".to_owned())
+            .name("aqueduct-disk".to_owned())
             .spawn(move || {
                 while let Some(job) = core.next_job(&waiting) {
                     core.run(batch(job, &waiting));

@@ -8,7 +8,7 @@
 //! | `aqueduct-N` | Drives a shard in the background |
 //! | `aqueduct-spare` | Drives the shards of all tokio runtimes that are blocked or parked |
 //! | `aqueduct-exit` | Starts with the first socket, and closes the streams at the exit |
-//! | `aqueduct-log` | Calls the `tracing` subscriber, while events are queued |
+//! | `aqueduct-log` | Starts with the first event that is wanted, and calls the `tracing` subscriber |
 //! | `aqueduct-offer` | Offers a dropped listener's sockets to other processes, for a restart |
 //! | `aqueduct-relay` | Relays packets after a restart, in the old and in the new process |
 //! | `aqueduct-lookup` | Resolves a host name for a cluster or a tunnel, or for an async call outside a tokio runtime |
