@@ -36,9 +36,9 @@
 //! Computing takes no time, except that a host whose tasks never wait gets 1,024 polls for each millisecond.
 //! As on tokio's paused clock, a sleep of zero at a whole millisecond does not wait, so a loop of those is slow to simulate.
 //!
-//! Virtual time waits while `spawn_blocking` or `tokio::fs` works, for [a second of real time](World::set_blocking_wait).
-//! After that it ignores that host's blocking work, as it ignores other threads. While such work lasts, the
-//! host's timers can be late by those 2%, and fire together.
+//! Virtual time stands still while `spawn_blocking` or `tokio::fs` works, however many jobs follow each other.
+//! One job that takes over a second of real time fails the run. [`World::set_blocking_wait`] changes that limit,
+//! or makes time ignore blocking work, as it ignores other threads.
 //!
 //! # What a seed does not control
 //!
@@ -63,6 +63,7 @@
 //! * A task may wait for a signal on the first 16 hosts that run one. The world sends none.
 
 mod addresses;
+mod blocking;
 mod listener;
 mod log;
 mod network;

@@ -16,6 +16,7 @@ use aqueduct_sim::{HostId, Sim};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::blocking::JobTimer;
 use super::log;
 use super::network::Network;
 use super::process::{Process, Settings};
@@ -119,10 +120,14 @@ impl World {
         }
     }
 
-    /// Sets for how much real time the virtual time waits for `spawn_blocking`. The default is 1 s.
+    /// Sets how much real time one job of `spawn_blocking` may take. The default is 1 s.
     ///
-    /// Work that lasts longer may be waiting for a task, so time no longer waits for its host until that
-    /// restarts. Raise the limit for a long computation, and set it to zero for a worker that waits for jobs.
+    /// Virtual time stands still during each job. One that exceeds the limit may be waiting for time to
+    /// pass, so the run panics. Raise the limit for a long computation.
+    ///
+    /// With a limit of zero, time does not wait for blocking work. Choose that for a worker that waits
+    /// for jobs, or for an endless series of jobs without a sleep. While such work lasts, the host's
+    /// timers can be late by 2% of its idle time, and fire together.
     pub fn set_blocking_wait(&mut self, limit: Duration) {
         self.blocking_wait = limit;
     }
@@ -166,7 +171,7 @@ impl World {
     /// Runs the world until a task has finished, and returns its output.
     ///
     /// # Panics
-    /// If a task panics, if this one is aborted or its host is killed, or after a day of virtual time.
+    /// As [`World::run_for`], if the task is aborted or its host is killed, or after a day of virtual time.
     #[track_caller]
     pub fn join<T>(&mut self, mut task: JoinHandle<T>) -> T {
         self.run_until(JOIN_TIMEOUT, |_| task.is_finished());
@@ -199,7 +204,7 @@ impl World {
     /// Runs the world for this much virtual time.
     ///
     /// # Panics
-    /// If a task panics.
+    /// If a task panics, or a blocking job [takes too long](World::set_blocking_wait).
     pub fn run_for(&mut self, time: Duration) {
         self.run_until(time, |_| false);
     }
@@ -207,7 +212,7 @@ impl World {
     /// Runs the world until `is_done` returns true. Returns false if `limit` passes first.
     ///
     /// # Panics
-    /// If a task panics.
+    /// If a task panics, or a blocking job [takes too long](World::set_blocking_wait).
     pub fn run_until(&mut self, limit: Duration, mut is_done: impl FnMut(&Sim) -> bool) -> bool {
         if self.zero.is_none() {
             self.set_clocks();
@@ -218,8 +223,11 @@ impl World {
             sim.has_ended_program() || !waiting.woken.is_empty() || !waiting.full.is_empty()
         };
         // Tasks, and the test itself, can wake another host through a shared channel.
-        let (mut has_run, mut blocked_since) = (true, None);
+        let (mut has_run, mut jobs) = (true, BTreeMap::new());
         loop {
+            if self.has_ended_program() {
+                jobs.clear();
+            }
             self.end_processes();
             for port in std::mem::take(&mut waiting.borrow_mut().full) {
                 self.set_port_listening(port, Listening::Full);
@@ -230,10 +238,10 @@ impl World {
                 continue;
             } else if is_done(self) {
                 return true;
-            } else if has_run && self.finds_work(&mut blocked_since) {
+            } else if has_run && self.finds_work(&mut jobs) {
                 continue;
             }
-            (has_run, blocked_since) = (false, None);
+            has_run = false;
             let look = self.looks.first().copied().filter(|it| it.0 <= end);
             let left = look.map_or(end, |it| it.0) - self.now();
             let is_interrupted = |sim: &Sim| {
@@ -272,7 +280,7 @@ impl World {
     }
 
     /// Returns whether something must happen before time may pass. Waits a moment for blocking work.
-    fn finds_work(&mut self, blocked_since: &mut Option<Instant>) -> bool {
+    fn finds_work(&mut self, jobs: &mut BTreeMap<HostId, JobTimer>) -> bool {
         let (now, waiting, mut blocked) = (self.now(), self.network().waiting.clone(), Vec::new());
         let woken = &mut waiting.borrow_mut().woken;
         let running = self
@@ -288,25 +296,32 @@ impl World {
                 woken.insert(id);
             }
         }
+        jobs.retain(|id, _| blocked.contains(id));
         if blocked.is_empty() {
             return !woken.is_empty();
-        } else if blocked_since.get_or_insert_with(Instant::now).elapsed() >= self.blocking_wait {
-            blocked.into_iter().for_each(|id| self.stop_awaiting(id));
-        } else if woken.is_empty() {
+        }
+        blocked.into_iter().for_each(|id| self.limit_job(id, jobs));
+        if woken.is_empty() && !self.blocking_wait.is_zero() {
             #[expect(clippy::disallowed_methods, reason = "tokio tells neither event")]
             std::thread::sleep(BLOCKING_POLL);
         }
         true
     }
 
-    fn stop_awaiting(&mut self, id: HostId) {
-        let host = self.name(id).to_owned();
-        aqueduct_proto::log!(
-            WARN,
-            "time no longer waits for the `spawn_blocking` of host {host:?}; see `World::set_blocking_wait`"
-        );
-        if let Some(process) = self.hosts.get_mut(&id).and_then(|it| it.process.as_mut()) {
-            process.awaits_threads = false;
+    /// Applies [`World::set_blocking_wait`] to a host that has blocking work.
+    fn limit_job(&mut self, id: HostId, jobs: &mut BTreeMap<HostId, JobTimer>) {
+        let limit = self.blocking_wait;
+        let process = self.hosts.get_mut(&id).and_then(|it| it.process.as_mut());
+        let process = process.expect("only a process has blocking work");
+        process.awaits_threads = !limit.is_zero();
+        let (activity, now) = (process.activity(), Instant::now());
+        let timer = jobs.entry(id).or_insert(JobTimer::new(activity, now));
+        if process.awaits_threads && timer.elapsed(activity, now) >= limit {
+            let (seed, now, name) = (self.seed(), self.now(), self.name(id));
+            panic!(
+                "seed {seed}: at {now:?}, a blocking job of host {name:?} has taken over {limit:?} of real \
+                 time; raise the limit with `World::set_blocking_wait`, or set it to zero if the job waits for tasks"
+            );
         }
     }
 

@@ -148,6 +148,7 @@ fn time_waits_for_blocking_work_that_begins_while_the_clock_catches_up() {
 #[test]
 fn blocking_work_may_wait_for_jobs_timers_and_packets() {
     let (mut world, client, server) = two_hosts(seed(1), Link::new());
+    world.set_blocking_wait(Duration::ZERO);
     world.start(server, echo);
     let ((jobs, queue), (results, mut done)) = (mpsc::channel(), tokio::sync::mpsc::channel(1));
     let task = world.spawn(client, async move {
@@ -168,15 +169,53 @@ fn blocking_work_may_wait_for_jobs_timers_and_packets() {
 }
 
 #[test]
-fn an_endless_series_of_blocking_work_does_not_stop_the_time() {
+fn an_endless_series_of_blocking_work_needs_a_limit_of_zero() {
     let (mut world, host, _) = two_hosts(seed(1), Link::new());
-    world.set_blocking_wait(DELAY);
+    world.set_blocking_wait(Duration::ZERO);
     let task = world.spawn(host, async {
         let poll = || std::thread::park_timeout(MILLISECOND);
         let polling = async { while spawn_blocking(poll).await.is_ok() {} };
         timeout(SECOND, polling).await.unwrap_err();
     });
     finish(&mut world, task);
+}
+
+/// Together, the jobs take longer than the default limit.
+#[test]
+fn the_limit_applies_to_each_blocking_job() {
+    let (mut world, host, _) = two_hosts(seed(1), Link::new());
+    let jobs = async {
+        for _ in 0..300 {
+            let job = || std::thread::park_timeout(5 * MILLISECOND);
+            spawn_blocking(job).await.unwrap();
+        }
+    };
+    let finished = world.block_on(host, async { timeout(MILLISECOND, jobs).await });
+    assert_eq!(finished, Ok(()));
+}
+
+#[test]
+#[should_panic(expected = "`World::set_blocking_wait`")]
+fn a_blocking_job_that_waits_for_time_fails_the_run() {
+    let (mut world, host, _) = two_hosts(seed(1), Link::new());
+    world.set_blocking_wait(DELAY);
+    world.block_on(host, async {
+        let (_sender, queue) = mpsc::channel::<()>();
+        spawn_blocking(move || queue.recv());
+        sleep(SECOND).await;
+    });
+}
+
+#[test]
+#[should_panic(expected = "`World::set_blocking_wait`")]
+fn an_endless_blocking_job_that_talks_to_a_task_fails_the_run() {
+    let (mut world, host, _) = two_hosts(seed(1), Link::new());
+    world.set_blocking_wait(DELAY);
+    world.block_on(host, async {
+        let (sender, mut readings) = tokio::sync::mpsc::channel(1);
+        spawn_blocking(move || while sender.blocking_send(()).is_ok() {});
+        while readings.recv().await.is_some() {}
+    });
 }
 
 /// Runs a task for however much virtual time passes while a thread works.
@@ -212,6 +251,7 @@ fn clocks_begin_at_the_systems_time_and_agree_however_long_the_setup_takes() {
 #[test]
 fn a_kill_does_not_wait_for_a_blocked_worker() {
     let (mut world, host, _) = two_hosts(seed(1), Link::new());
+    world.set_blocking_wait(Duration::ZERO);
     let ((jobs, queue), (started, has_started)) = (mpsc::channel(), mpsc::channel());
     let worker = move || (started.send(()), queue.recv());
     world.block_on(host, async { drop(spawn_blocking(worker)) });
