@@ -15,7 +15,7 @@ use crate::connect::no_address;
 use crate::error::{check_process, invalid};
 use crate::exit::drain_at_exit;
 use crate::runtime::sys::{Mutex, lock};
-use crate::runtime::{self, Backlog, Handover, Namespace, Shard, Socket, SocketOptions, Udp};
+use crate::runtime::{self, Backlog, Namespace, Port, Shard, Socket, SocketOptions, Udp};
 
 /// How many more ports are tried if the system chooses one whose TCP port is taken.
 pub(super) const PORT_TRIES: usize = 32;
@@ -137,8 +137,8 @@ impl Binding {
             ..SocketOptions::at(socket.local_addr()?, endpoint.socket_buffer())
         };
         let sockets = vec![Socket::adopt(socket, &options)?];
-        let handover = may_hand_over.then(|| Handover::new(&options)).transpose()?;
-        let shards = start_shards(sockets, &options, handover, &endpoint, start)?;
+        let port = may_hand_over.then(|| Port::new(&options)).transpose()?;
+        let shards = start_shards(sockets, &options, port, &endpoint, start)?;
         Binding::new(shards, &endpoint).with_tcp_port(config)
     }
 
@@ -239,7 +239,7 @@ pub(super) fn vacate(local: SocketAddr) -> bool {
     if !is_used {
         dropped::close_at(local);
     }
-    !is_used && !Handover::is_offered(local)
+    !is_used && !Port::is_offered(local)
 }
 
 /// Whether `bind` would have opened an equivalent socket, so that a successor can use this one.
@@ -291,8 +291,8 @@ fn open_shards(
     let mut sockets = vec![Socket::open(&options)?];
     options.bind = sockets[0].local_addr()?;
     add_sockets(&mut sockets, &mut options, endpoint.shards())?;
-    let handover = Handover::new(&options)?;
-    start_shards(sockets, &options, Some(handover), endpoint, start)
+    let port = Port::new(&options)?;
+    start_shards(sockets, &options, Some(port), endpoint, start)
 }
 
 /// Opens further sockets on the address of `sockets`, until there are `count`.
@@ -325,13 +325,13 @@ fn add_sockets(
 fn start_shards(
     mut sockets: Vec<Socket>,
     options: &SocketOptions,
-    handover: Option<Handover>,
+    port: Option<Port>,
     endpoint: &Arc<EndpointConfig>,
     start: Start,
 ) -> io::Result<Vec<BoundShard>> {
     let further = sockets.split_off(endpoint.shards());
-    if let Some(handover) = &handover {
-        sockets.iter_mut().for_each(|socket| handover.add(socket));
+    if let Some(port) = &port {
+        sockets.iter_mut().for_each(|socket| port.add(socket));
     }
     let mut shards = Vec::new();
     for (core, socket) in runtime::endpoints(endpoint)?.into_iter().zip(sockets) {
@@ -341,8 +341,8 @@ fn start_shards(
     if shards.len() > 1 {
         Shard::form_group(&parts(&shards));
     }
-    if let Some(handover) = handover {
-        handover.attach(&parts(&shards), further);
+    if let Some(port) = port {
+        port.attach(&parts(&shards), further);
     }
     Ok(shards)
 }
@@ -358,7 +358,7 @@ fn take_over_shards(
         return Err(error);
     }
     let mut options = SocketOptions::at(bind, endpoint.socket_buffer());
-    let (handover, mut sockets) = match Handover::take_over(&options, endpoint.shards()) {
+    let (port, mut sockets) = match Port::take_over(&options, endpoint.shards()) {
         Ok(taken) => taken.ok_or(error)?,
         Err(cause) if is_exhaustion(&cause) => return Err(cause),
         // For example, a sandbox may forbid Unix sockets.
@@ -372,7 +372,7 @@ fn take_over_shards(
         }
     };
     add_sockets(&mut sockets, &mut options, endpoint.shards())?;
-    start_shards(sockets, &options, Some(handover), endpoint, start)
+    start_shards(sockets, &options, Some(port), endpoint, start)
 }
 
 /// Takes over the sockets of a dropped binding, if they caused the bind failure `error`.

@@ -42,8 +42,8 @@ pub(crate) use connection::{ConnectionState, Side, Udp};
 #[cfg(test)]
 pub(crate) use context::mailbox::Command;
 pub(crate) use shard::connection_ref::{ConnectionRef, OwnedConnection};
-pub(crate) use shard::handover::Handover;
 pub(crate) use shard::lingering::lingering_max;
+pub(crate) use shard::port::Port;
 pub(crate) use shard::watched::Watched;
 pub(crate) use shard::{Backlog, Shard};
 pub(crate) use sys::Namespace;

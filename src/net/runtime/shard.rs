@@ -4,12 +4,8 @@
 //! batch pool.
 
 pub(super) mod connection_ref;
+mod dedicated;
 pub(super) mod group;
-#[cfg_attr(
-    any(not(target_os = "linux"), feature = "_portable", model),
-    path = "shard/no_handover.rs"
-)]
-pub(super) mod handover;
 mod idle;
 mod last_acks;
 pub(super) mod lingering;
@@ -18,6 +14,11 @@ pub(super) mod loop_state;
 mod orphans;
 mod pacer_lock;
 mod peers;
+#[cfg_attr(
+    any(not(target_os = "linux"), feature = "_portable", model),
+    path = "shard/no_port.rs"
+)]
+pub(super) mod port;
 #[cfg(all(feature = "tokio", target_os = "linux"))]
 pub(super) mod task_state;
 pub(super) mod watched;
@@ -36,10 +37,10 @@ use aqueduct_proto::wire::Batch;
 
 use self::connection_ref::{ConnectionRef, OwnedConnection};
 use self::group::ShardGroup;
-use self::handover::Sharing;
 use self::last_acks::LastAcks;
 use self::loop_state::LoopState;
 use self::orphans::Orphans;
+use self::port::Sharing;
 use super::accept_queue::AcceptQueue;
 use super::connection::flush::FlushOutcome;
 use super::connection::{ConnectionState, SharedConnection, Udp};

@@ -1,10 +1,4 @@
-//! A shard's UDP socket, with send backpressure. It sends datagrams singly where GSO fails.
-//!
-//! Any thread may send. While the send buffer is full, the socket is *stalled*: unsent packets are
-//! queued here in order, no new ones are built, and the event loop sends them when there is space.
-//! Connections that have little part in this continue in the [`reserve`].
-//! A full device queue affects only the connections that are routed through it. They wait in the
-//! [`retry_queue`], and the others continue.
+//! A shard's UDP socket: its registration, its options and receiving. [`send`] has the other direction.
 
 pub(super) mod batches;
 pub(super) mod credit;
@@ -17,19 +11,20 @@ pub(super) mod pool;
 mod reopen;
 pub(super) mod reserve;
 mod retry_queue;
+mod send;
+mod send_queue;
 pub(super) mod spare;
 
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::PoisonError;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 use aqueduct_proto::congestion::Congestion;
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
-use aqueduct_proto::wire::{Batch, Transmit};
 
 use self::credit::SharedCredit;
 use self::dedicated::Dedication;
@@ -37,10 +32,10 @@ use self::drops::Drops;
 use self::failover::Alternatives;
 use self::reserve::Reserve;
 use self::retry_queue::RetryQueue;
+pub(crate) use self::send::{Sent, Unsent};
+use self::send_queue::SendQueue;
 use super::sys::leasing::mute;
-use super::sys::socket::{
-    IcmpReport, Receiver, RecvBatch, Remaining, SendFailure, Socket, SocketOptions,
-};
+use super::sys::socket::{IcmpReport, Receiver, RecvBatch, Remaining, Socket, SocketOptions};
 use super::sys::tcp::Settings;
 use super::sys::{
     AtomicBool, Interest, Mutex, Registry, RwLock, RwLockReadGuard, RwLockWriteGuard, Token, clock,
@@ -86,76 +81,7 @@ pub(crate) struct UdpIo<W> {
     receiving: Mutex<()>,
     /// Injected failures, which the next sends return without sending.
     #[cfg(test)]
-    faults: Mutex<VecDeque<SendFailure>>,
-}
-
-/// The packets and connections that wait for space in the send buffer.
-#[derive(Debug)]
-struct SendQueue<W> {
-    unsent: VecDeque<Unsent>,
-    /// Connections that found the socket full.
-    blocked: Vec<Arc<W>>,
-    /// Connections whose send filled the socket. They resume last, so that a connection that always
-    /// has data cannot starve the others.
-    fillers: Vec<Arc<W>>,
-    /// The address of the socket that is lent. This lock also guards the socket's registration.
-    lent: Option<SocketAddr>,
-}
-
-impl<W> Default for SendQueue<W> {
-    fn default() -> Self {
-        SendQueue {
-            unsent: VecDeque::default(),
-            blocked: Vec::default(),
-            fillers: Vec::default(),
-            lent: None,
-        }
-    }
-}
-
-/// Datagrams that their connection counts as sent, but that met backpressure.
-#[derive(PartialEq, Eq, Debug)]
-pub(crate) struct Unsent {
-    to: Transmit,
-    bytes: Vec<u8>,
-    segment: usize,
-}
-
-/// The outcome of sending a batch.
-#[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Sent {
-    /// The batch was sent, or failed in a way that is treated as packet loss.
-    All,
-    /// The send buffer is full, and the rest of the batch has been queued.
-    Stalled,
-    /// The device queue or the reserve refused these datagrams. They are lost unless passed to
-    /// [`UdpIo::hold`].
-    Congested(Unsent),
-    /// The datagrams exceed the interface's MTU. The field `before` counts the datagrams that were
-    /// sent before the failure.
-    TooLarge { before: usize },
-    /// This host has no route to the peer, or has lost the socket's address. The field `before`
-    /// counts the datagrams that were sent before the failure. The others are treated as lost.
-    NoRoute { before: usize },
-}
-
-/// The index of a further socket, or `None` for the first one, and the destination.
-type Via<'a> = (Option<usize>, &'a Transmit);
-
-/// Where and why the sending of a batch stopped.
-struct PartialSend {
-    /// The number of bytes that were sent.
-    at: usize,
-    why: StopReason,
-}
-
-/// The reason why a batch was not sent completely.
-#[derive(Clone, Copy)]
-enum StopReason {
-    Full,
-    Congested,
-    TooLarge,
-    NoRoute,
+    faults: Mutex<VecDeque<super::sys::socket::SendFailure>>,
 }
 
 impl<W> UdpIo<W> {
@@ -251,61 +177,6 @@ impl<W> UdpIo<W> {
         }
     }
 
-    /// Sends a batch. If the send buffer fills, the rest goes to the reserve if `qualifies` agrees,
-    /// and is otherwise queued. The caller must then schedule a retry.
-    #[inline]
-    pub(crate) fn send(
-        &self,
-        now: Time,
-        to: &Transmit,
-        batch: &Batch,
-        qualifies: impl FnOnce() -> bool,
-    ) -> Sent {
-        let to = self.with_needed_source(to);
-        match self.try_send(now, (None, &to), batch.bytes(), batch.segment_size()) {
-            Ok(()) => Sent::All,
-            Err(PartialSend {
-                at,
-                why: StopReason::Full,
-            }) if self.has_reserve() && qualifies() => self.finish_in_reserve(now, to, batch, at),
-            Err(partial) => self.on_partial_send(to, batch, &partial),
-        }
-    }
-
-    #[cold]
-    fn on_partial_send(&self, to: Transmit, batch: &Batch, partial: &PartialSend) -> Sent {
-        let segment = batch.segment_size();
-        let before = partial.at / segment.max(1);
-        let rest = || Unsent {
-            to,
-            bytes: batch.bytes()[partial.at..].to_vec(),
-            segment,
-        };
-        match partial.why {
-            StopReason::TooLarge => Sent::TooLarge { before },
-            StopReason::NoRoute => Sent::NoRoute { before },
-            StopReason::Congested => Sent::Congested(rest()),
-            StopReason::Full => {
-                let mut send_queue = lock(&self.send_queue);
-                if self.read_socket().is_none() {
-                    // The socket was closed meanwhile, so a queued packet would never be retried.
-                    return Sent::All;
-                }
-                send_queue.unsent.push_back(rest());
-                self.stalled.store(true, Ordering::Release);
-                Sent::Stalled
-            }
-        }
-    }
-
-    /// Removes the source address from `to`, unless the socket is bound to a wildcard and needs it.
-    fn with_needed_source(&self, to: &Transmit) -> Transmit {
-        let from_ip = to
-            .from_ip
-            .filter(|_| self.local.ip().to_canonical().is_unspecified());
-        Transmit { from_ip, ..*to }
-    }
-
     /// Returns the number of datagrams that the event loop has read. It wraps around.
     pub(super) fn received(&self) -> usize {
         self.received.load(Ordering::Relaxed)
@@ -315,67 +186,6 @@ impl<W> UdpIo<W> {
     pub(super) fn add_received(&self, count: usize) {
         self.received
             .store(self.received().wrapping_add(count), Ordering::Relaxed);
-    }
-
-    /// Whether the send buffer is full. Callers must not build packets while it is full.
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.stalled.load(Ordering::Acquire)
-    }
-
-    /// Whether any packets are queued because of backpressure.
-    pub(crate) fn has_queued_packets(&self) -> bool {
-        self.is_stalled() || self.is_congested()
-    }
-
-    /// Queues `waiter` to be flushed when the socket has space. If its own send filled the socket
-    /// (`has_filled`), it goes after the others. Returns false if there is space already.
-    pub(crate) fn park(&self, waiter: &Arc<W>, has_filled: bool) -> bool {
-        let mut send_queue = lock(&self.send_queue);
-        let stalled = self.is_stalled();
-        if stalled {
-            let queue = match has_filled {
-                true => &mut send_queue.fillers,
-                false => &mut send_queue.blocked,
-            };
-            queue.push(waiter.clone());
-        }
-        stalled
-    }
-
-    /// Sends the queued packets. If none remain, returns the waiting connections in the order in
-    /// which they must resume.
-    pub(crate) fn flush(&self, now: Time) -> Option<Vec<Arc<W>>> {
-        let mut send_queue = lock(&self.send_queue);
-        while let Some(mut unsent) = send_queue.unsent.pop_front() {
-            let sent = self.try_send(now, (None, &unsent.to), &unsent.bytes, unsent.segment);
-            let Err(partial) = sent else { continue };
-            unsent.bytes.drain(..partial.at);
-            match partial.why {
-                StopReason::Full => {
-                    send_queue.unsent.push_front(unsent);
-                    return None;
-                }
-                StopReason::Congested => self.hold(unsent, None),
-                // The route may have changed while the packet was queued. Treat it as lost.
-                StopReason::TooLarge | StopReason::NoRoute => {}
-            }
-        }
-        let mut waiting = std::mem::take(&mut send_queue.blocked);
-        waiting.append(&mut send_queue.fillers);
-        if !waiting.is_empty() {
-            // Keep the socket from closing before these connections have sent their final packets.
-            self.retry_queue.linger();
-        }
-        self.stalled.store(false, Ordering::Release);
-        Some(waiting)
-    }
-
-    /// Puts connections back at the front of the queue, because the socket filled before they could
-    /// send.
-    pub(crate) fn park_again(&self, mut waiting: Vec<Arc<W>>) {
-        let mut send_queue = lock(&self.send_queue);
-        waiting.append(&mut send_queue.blocked);
-        send_queue.blocked = waiting;
     }
 
     /// Registers for writable events if the socket is stalled, and deregisters otherwise. It holds
@@ -458,104 +268,6 @@ impl<W> UdpIo<W> {
         self.with_socket(|socket| Settings::of(socket, congestion))
     }
 
-    #[inline(always)]
-    fn try_send(
-        &self,
-        now: Time,
-        via: Via<'_>,
-        bytes: &[u8],
-        segment: usize,
-    ) -> Result<(), PartialSend> {
-        match bytes.len() > segment {
-            true => self.try_send_batch(now, via, bytes, segment),
-            false => check_progress(self.send_once(via, bytes, segment), 0),
-        }
-    }
-
-    /// Sends several datagrams, with GSO if it works.
-    #[inline(never)]
-    fn try_send_batch(
-        &self,
-        now: Time,
-        via: Via<'_>,
-        bytes: &[u8],
-        segment: usize,
-    ) -> Result<(), PartialSend> {
-        let mut refused = false;
-        if !self.is_paused(now, via.1.to.ip()) {
-            match self.send_once(via, bytes, segment) {
-                Err(SendFailure::Offload) => refused = true,
-                sent => return check_progress(sent, 0),
-            }
-        }
-        for (index, datagram) in bytes.chunks(segment.max(1)).enumerate() {
-            let sent = self.send_once(via, datagram, segment);
-            check_progress(sent, index * segment)?;
-            // The error for unsupported GSO also occurs if a batch is too large or has no route. So
-            // disable GSO only once a single datagram has been sent successfully.
-            if sent.is_ok() && std::mem::take(&mut refused) {
-                self.pause_offload(now, via.1.to.ip());
-            }
-        }
-        Ok(())
-    }
-
-    /// Sends, and retries once if the error may have been an ICMP report about an earlier packet.
-    #[inline(always)]
-    fn send_once(&self, via: Via<'_>, bytes: &[u8], segment: usize) -> Result<(), SendFailure> {
-        let socket = self.read_socket();
-        let Some(socket) = socket.as_ref() else {
-            return Err(SendFailure::Lost);
-        };
-        match self.send_raw(socket, via, bytes, segment) {
-            Err(SendFailure::EarlierIcmp | SendFailure::TooLarge | SendFailure::NoRoute) => {
-                self.send_again(socket, via, bytes, segment)
-            }
-            sent => sent,
-        }
-    }
-
-    #[cold]
-    fn send_again(
-        &self,
-        socket: &Socket,
-        via: Via<'_>,
-        bytes: &[u8],
-        segment: usize,
-    ) -> Result<(), SendFailure> {
-        self.send_raw(socket, via, bytes, segment)
-    }
-
-    /// Marks the socket as stalled.
-    #[cfg(test)]
-    pub(super) fn fill(&self) {
-        self.stalled.store(true, Ordering::Release);
-    }
-
-    /// Makes the next sends fail with these errors.
-    #[cfg(test)]
-    pub(super) fn fail(&self, faults: impl IntoIterator<Item = SendFailure>) {
-        lock(&self.faults).extend(faults);
-    }
-
-    #[inline]
-    fn send_raw(
-        &self,
-        socket: &Socket,
-        via: Via<'_>,
-        bytes: &[u8],
-        segment: usize,
-    ) -> Result<(), SendFailure> {
-        #[cfg(test)]
-        if let Some(fault) = lock(&self.faults).pop_front() {
-            return Err(fault);
-        }
-        match via {
-            (None, to) => socket.send(to, bytes, segment),
-            (Some(index), to) => socket.send_on_further(index, to, bytes, segment),
-        }
-    }
-
     #[inline]
     fn with_socket<T>(&self, act: impl FnOnce(&Socket) -> io::Result<T>) -> io::Result<T> {
         match self.read_socket().as_ref() {
@@ -571,21 +283,6 @@ impl<W> UdpIo<W> {
     fn write_socket(&self) -> RwLockWriteGuard<'_, Option<Socket>> {
         self.socket.write().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Returns an error if this send result must stop its batch at offset `at`. Backpressure, oversized
-/// datagrams and a missing route stop a batch. Any other failure is treated as packet loss.
-fn check_progress(sent: Result<(), SendFailure>, at: usize) -> Result<(), PartialSend> {
-    let why = match sent {
-        Err(SendFailure::Full) => StopReason::Full,
-        Err(SendFailure::Congested) => StopReason::Congested,
-        Err(SendFailure::TooLarge) => StopReason::TooLarge,
-        Err(SendFailure::NoRoute) => StopReason::NoRoute,
-        Ok(()) | Err(SendFailure::EarlierIcmp | SendFailure::Offload | SendFailure::Lost) => {
-            return Ok(());
-        }
-    };
-    Err(PartialSend { at, why })
 }
 
 #[cfg(test)]

@@ -284,7 +284,14 @@ impl Socket {
         self.enable_reuse_port()
     }
 
+    /// Always fails, because only Linux has dedicated sockets.
+    #[cfg(not(model))]
+    pub(crate) fn open_dedicated(_: &SocketOptions) -> io::Result<Self> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Does nothing, because only Linux has dedicated sockets.
+    #[cfg(not(model))]
     pub(crate) fn end_dedication(&self) -> io::Result<()> {
         Ok(())
     }

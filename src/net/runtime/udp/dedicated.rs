@@ -18,7 +18,6 @@ pub(super) struct Dedication<W> {
 
 impl<W> UdpIo<W> {
     /// Makes this socket one that receives in place of `shared`.
-    #[cfg(all(target_os = "linux", not(feature = "_portable"), not(model)))]
     pub(crate) fn dedicated_for(mut self, shared: &Arc<Self>) -> Self {
         self.dedication = Some(Box::new(Dedication {
             shared: shared.clone(),

@@ -15,7 +15,8 @@ use aqueduct_proto::connection::Info;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::{Batch, Transmit};
 
-use super::{PartialSend, Sent, StopReason, UdpIo};
+use super::UdpIo;
+use super::send::{PartialSend, Sent, StopReason};
 
 /// A connection may use the reserve while fewer of its bytes than this wait in queues. It exceeds
 /// an initial window, and is far below a send buffer, so a lone sender never qualifies.
@@ -28,9 +29,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Reserve {
     /// Whether further sockets are open, or may still be opened.
     is_available: AtomicBool,
-    /// Whether a send has found no further socket.
+    /// A send needed the reserve before its sockets were open, so the event loop must open them.
     is_wanted: AtomicBool,
-    /// The further socket that took the last batch, counted from 0.
+    /// The index of the further socket that was tried last. The next send starts with it, so that
+    /// batches stay on one socket until it is full.
     latest: AtomicUsize,
 }
 

@@ -1,8 +1,7 @@
-//! Replaces `handover` on systems other than Linux, where an address stays in use until its last
+//! Replaces `port` on systems other than Linux, where an address stays in use until its last
 //! connection ends.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use aqueduct_proto::time::Time;
@@ -12,15 +11,15 @@ use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::sys::socket::{Socket, SocketOptions};
 
 #[derive(Debug)]
-pub(crate) struct Handover;
+pub(crate) struct Port;
 
-impl Handover {
+impl Port {
     pub(crate) fn new(_: &SocketOptions) -> io::Result<Self> {
-        Ok(Handover)
+        Ok(Port)
     }
 
     #[cfg(feature = "tokio")]
-    pub(crate) fn is_offered(_: SocketAddr) -> bool {
+    pub(crate) fn is_offered(_: std::net::SocketAddr) -> bool {
         false
     }
 
@@ -41,12 +40,13 @@ impl Shard {
 
     pub(crate) fn open_reserve(&self) {}
 
-    pub(crate) fn open_dedicated(
+    /// Fails, unless the socket is the concurrency model's.
+    pub(super) fn bind_dedicated(
         &self,
-        _: &SharedConnection,
-        _: SocketAddr,
+        options: &SocketOptions,
+        add: impl FnOnce(Socket) -> io::Result<Arc<Udp>>,
     ) -> io::Result<Arc<Udp>> {
-        Err(io::ErrorKind::Unsupported.into())
+        add(Socket::open_dedicated(options)?)
     }
 
     pub(crate) fn offer_port(&self) {}
