@@ -8,12 +8,12 @@
 //!   loss must end within [`SOON`]. A timer that hides a missing wakeup therefore fails the run.
 //! * No leak: all connections, sockets and threads are gone at the end.
 //!
-//! A stream with its own socket leases it at its second wait, so most scenarios also cover leases.
+//! A stream leases its own or a dedicated socket at its second wait, so most scenarios also cover leases.
 //!
 //! `AQUEDUCT_MODEL=3000 cargo test --test interleavings` sets the runs per scenario, and
 //! `AQUEDUCT_SEED` replays a failure.
 //!
-//! If a single wakeup is removed from the driver lock, mailbox, waiters, accept queue or timers, a
+//! If a single wakeup is removed from the mailbox, waiters, accept queue or timers, a
 //! scenario usually fails within 100 runs. The rarest known case needs 8,000 runs. The model cannot
 //! detect a missing wakeup if a second wakeup has the same effect.
 
@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aqueduct_interleavings::model::{
-    SOON, blocked, elapsed, explore, finish, lose, refuse, sleep, spawn,
+    SOON, blocked, dedicated, elapsed, explore, finish, lose, refuse, sleep, spawn,
 };
 use aqueduct_interleavings::{Delivered, Endpoint, Listener, Stream};
 use aqueduct_proto::config::{BusyPoll, Config};
@@ -649,6 +649,86 @@ fn read_outlasts_its_lease_and_times_out_on_schedule() {
                 late.write_all(b"late").expect("open");
                 reader.join();
             });
+        });
+    }
+}
+
+/// Returns a listener, its client's endpoint, and a connection whose ends both have dedicated sockets.
+fn dedicated_pair() -> (Listener, Endpoint, [Stream; 2]) {
+    let (listener, address) = listener(&with(BusyPoll::Off));
+    let endpoint = endpoint(&with(BusyPoll::Off));
+    let client = endpoint.connect(address).expect("connect");
+    let pair = [client, listener.accept().expect("accept").0];
+    for mut stream in &pair {
+        let limit = Some(Duration::from_micros(50));
+        stream.set_read_timeout(limit).expect("not zero");
+        for _ in 0..2 {
+            stream.read(&mut [0]).expect_err("no data was sent");
+        }
+        stream.set_read_timeout(None).expect("open");
+    }
+    assert_eq!(dedicated(), 2);
+    (listener, endpoint, pair)
+}
+
+#[test]
+fn threads_on_dedicated_sockets_exchange_messages_and_close_them() {
+    explore_without_loss(|| {
+        let (_listener, _endpoint, [mut client, mut server]) = dedicated_pair();
+        let echoing = spawn(move || echo(&mut server));
+        without_timers(|| {
+            for message in [b"one", b"two"] {
+                client.write_all(message).expect("open");
+                receive(&mut client, message);
+            }
+            drop(client);
+            echoing.join();
+        });
+        assert_eq!(dedicated(), 0);
+    });
+}
+
+/// The handshake arrives on the first connection's dedicated sockets, whose threads may be asleep
+/// on them. They must admit the connection, wake its waiters and give the sockets up.
+#[test]
+fn second_connection_of_a_peer_arrives_on_its_dedicated_socket() {
+    explore_without_loss(|| {
+        let (listener, endpoint, [mut client, mut server]) = dedicated_pair();
+        let address = listener.local_addr().expect("a local address");
+        let servers = [
+            spawn(move || echo(&mut server)),
+            spawn(move || echo(&mut listener.accept().expect("accept").0)),
+        ];
+        let mut reading = client.try_clone().expect("a handle");
+        let reader = spawn(move || receive(&mut reading, b"first"));
+        without_timers(|| {
+            let mut second = endpoint.connect(address).expect("connect");
+            second.write_all(b"second").expect("open");
+            client.write_all(b"first").expect("open");
+            receive(&mut second, b"second");
+            reader.join();
+        });
+        drop(client);
+        servers.into_iter().for_each(|server| server.join());
+    });
+}
+
+/// An unused lease ends at 500 ms, so the data races with the closing of its socket.
+#[test]
+fn data_is_not_lost_while_a_dedicated_socket_closes() {
+    for at in [499_990, 500_000, 500_010].map(Duration::from_micros) {
+        explore_unbounded(move || {
+            let (_listener, _endpoint, [mut client, mut server]) = dedicated_pair();
+            let reader = spawn(move || (receive(&mut server, b"late"), server));
+            // The model's clock starts at 1 ms.
+            sleep(at - Duration::from_millis(1) - elapsed());
+            let mut server = None;
+            without_timers(|| {
+                client.write_all(b"late").expect("open");
+                server = Some(reader.join());
+            });
+            sleep(SOON);
+            assert_eq!(dedicated(), 0);
         });
     }
 }

@@ -23,7 +23,7 @@ pub(crate) use sync::{
 };
 pub(crate) use thread::{Builder, ThreadId, current_id};
 pub use thread::{JoinHandle, sleep, spawn};
-pub use world::{blocked, elapsed, finish, lose, refuse};
+pub use world::{blocked, dedicated, elapsed, finish, lose, refuse};
 pub(crate) use world::{now, seed};
 
 /// The number of steps after which a run fails as a livelock.

@@ -94,6 +94,24 @@ impl Socket {
         })
     }
 
+    /// Opens a socket that gets what `options.peer` sends to the address of another socket.
+    pub(crate) fn open_dedicated(options: &SocketOptions) -> io::Result<Self> {
+        let (address, peer) = (options.bind, options.peer.expect("it is connected"));
+        let inbox = Arc::new(Inbox::default());
+        world().dedicated.insert((address, peer), inbox.clone());
+        Ok(Socket {
+            address,
+            peer: Some(peer),
+            inbox,
+        })
+    }
+
+    /// Leaves the peer's further datagrams to the other socket.
+    pub(crate) fn end_dedication(&self) -> io::Result<()> {
+        (world().dedicated).retain(|_, it| !Arc::ptr_eq(it, &self.inbox));
+        Ok(())
+    }
+
     /// Fails, because the model cannot use real sockets.
     pub(crate) fn adopt(_: std::net::UdpSocket, _: &SocketOptions) -> io::Result<Self> {
         Err(io::ErrorKind::Unsupported.into())
@@ -173,7 +191,8 @@ impl Socket {
                 SendFailure::Congested
             });
         }
-        let inbox = world.inboxes.get(&to).cloned();
+        let dedicated = world.dedicated.get(&(to, self.address));
+        let inbox = dedicated.or(world.inboxes.get(&to)).cloned();
         drop(world);
         if let Some(inbox) = inbox {
             for datagram in bytes.chunks(segment.max(1)) {
@@ -199,6 +218,10 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        world().inboxes.remove(&self.address);
+        let mut world = world();
+        world.inboxes.retain(|_, it| !Arc::ptr_eq(it, &self.inbox));
+        world
+            .dedicated
+            .retain(|_, it| !Arc::ptr_eq(it, &self.inbox));
     }
 }

@@ -31,6 +31,8 @@ pub(super) struct World {
     next_ticket: u64,
     /// The UDP sockets that are open.
     pub(super) inboxes: BTreeMap<SocketAddr, Arc<Inbox>>,
+    /// The dedicated sockets that get datagrams, by their own and their peer's address.
+    pub(super) dedicated: BTreeMap<(SocketAddr, SocketAddr), Arc<Inbox>>,
     pub(super) next_port: u16,
     /// The number of upcoming sends that are silently lost.
     pub(super) to_lose: u32,
@@ -64,6 +66,7 @@ impl World {
             sleepers: Vec::new(),
             next_ticket: 1,
             inboxes: BTreeMap::new(),
+            dedicated: BTreeMap::new(),
             next_port: 40_000,
             to_lose: 0,
             to_refuse: 0,
@@ -205,6 +208,11 @@ pub fn elapsed() -> Duration {
 /// Returns the total virtual time during which every thread was blocked, waiting for a timer.
 pub fn blocked() -> Duration {
     world().blocked
+}
+
+/// Returns the number of dedicated sockets that get datagrams.
+pub fn dedicated() -> usize {
+    world().dedicated.len()
 }
 
 /// Waits until all other threads have ended, with no limit on virtual time.
