@@ -63,7 +63,8 @@ pub(crate) fn write_in_background() -> io::Result<()> {
     let (queue, messages) = channel();
     crate::threads::spawn(move || write_queued(messages, Log::write_now))?;
     QUEUE.get_or_init(|| queue);
-    // The library's events then keep their order among the other lines, and `finish` waits for them.
+    // The library's events then keep their order among the other lines, and `finish` waits for
+    // them.
     aqueduct_net::bypass_log_queue();
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Emits the library's `tracing` events on a thread of their own, `aqueduct-log`.
 //!
-//! Nothing waits for that thread, so a subscriber may block, panic or use a stream. The thread starts
-//! with the first event that is wanted. Each event keeps the subscriber and the span in which it arose.
+//! Nothing waits for that thread, so a subscriber may block, panic or use a stream. The thread
+//! starts with the first event that is wanted. Each event keeps the subscriber and the span in
+//! which it arose.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -8,8 +8,8 @@
 //!
 //! 1. A thread that modifies a connection flushes it, so a write needs no other thread.
 //! 2. A shard's loop is run by its thread, or by its tokio task and that task's stand-ins.
-//! 3. A blocked thread sleeps on its stream's socket if that is leased, which saves a wakeup, and
-//!    otherwise on a condition variable.
+//! 3. A blocked thread sleeps on its stream's socket if it has a direct reader, which saves a
+//!    wakeup, and otherwise on a condition variable.
 //!
 //! Each module imports only those before it in this order, which `tests/checks/tidy` enforces: [`sys`],
 //! [`timers`], [`busy_poll`], [`waiters`], [`driver_lock`], [`udp`], [`reader`], [`tcp`],

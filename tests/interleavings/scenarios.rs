@@ -8,7 +8,7 @@
 //!   loss must end within [`SOON`]. A timer that hides a missing wakeup therefore fails the run.
 //! * No leak: all connections, sockets and threads are gone at the end.
 //!
-//! A stream leases its own or a dedicated socket at its second wait, so most scenarios also cover leases.
+//! A stream gets a direct reader at its second wait, so most scenarios also cover those.
 //!
 //! `AQUEDUCT_MODEL=3000 cargo test --test interleavings` sets the runs per scenario, and
 //! `AQUEDUCT_SEED` replays a failure.
@@ -245,7 +245,7 @@ fn blocked_acceptor_does_not_starve_a_reader() {
     });
 }
 
-/// The download's thread leases a socket, and the event loop serves the acceptor.
+/// The download's thread gets a direct reader, and the event loop serves the acceptor.
 #[test]
 fn acceptor_is_served_during_and_after_a_download() {
     const LEN: usize = 400_000;
@@ -501,9 +501,9 @@ fn connect_and_read_time_out_on_schedule() {
     });
 }
 
-/// Returns a client that has leased its socket, and its peer. After 12 `requests`, the client is
+/// Returns a client that has a direct reader, and its peer. After 12 `requests`, the client is
 /// expected to block again at once, so its last read has left the socket to nobody.
-fn leased_pair(requests: usize) -> (Stream, Stream) {
+fn direct_pair(requests: usize) -> (Stream, Stream) {
     let config = with(BusyPoll::Off);
     let (listener, address) = listener(&config);
     let server = spawn(move || {
@@ -527,7 +527,7 @@ fn leased_pair(requests: usize) -> (Stream, Stream) {
 #[test]
 fn threads_on_their_own_sockets_need_no_timer() {
     explore_unbounded(|| {
-        let pairs = [3, 3].map(leased_pair);
+        let pairs = [3, 3].map(direct_pair);
         let exchanges = pairs.map(|(mut client, mut server)| {
             let echoing = spawn(move || echo(&mut server));
             move || {
@@ -548,10 +548,10 @@ fn threads_on_their_own_sockets_need_no_timer() {
 }
 
 #[test]
-fn leased_stream_that_is_no_longer_read_still_acknowledges() {
+fn directly_read_stream_that_is_no_longer_read_still_acknowledges() {
     for requests in [3, 12] {
         explore_unbounded(move || {
-            let (mut client, mut server) = leased_pair(requests);
+            let (mut client, mut server) = direct_pair(requests);
             server.write_all(b"unread").expect("open");
             let acked = server.wait_delivered(Delivered::Acked, SOON);
             acked.expect("the event loop takes the socket back");
@@ -565,7 +565,7 @@ fn leased_stream_that_is_no_longer_read_still_acknowledges() {
 fn second_reader_is_served_when_the_holder_of_the_socket_leaves() {
     for requests in [3, 12] {
         explore_unbounded(move || {
-            let (client, mut server) = leased_pair(requests);
+            let (client, mut server) = direct_pair(requests);
             let first = client.try_clone().expect("a handle");
             let finished = Arc::new(AtomicUsize::new(0));
             let readers = [first, client].map(|mut stream| {
@@ -591,7 +591,7 @@ fn second_reader_is_served_when_the_holder_of_the_socket_leaves() {
 fn waiter_for_delivery_is_served_when_the_holder_of_the_socket_leaves() {
     explore_unbounded(|| {
         let pause = || sleep(Duration::from_micros(50));
-        let (mut client, mut server) = leased_pair(12);
+        let (mut client, mut server) = direct_pair(12);
         let mut reading = client.try_clone().expect("a handle");
         client.write_all(b"w").expect("open");
         let reader = spawn(move || receive(&mut reading, b"acknowledged z"));
@@ -615,7 +615,7 @@ fn waiter_for_delivery_is_served_when_the_holder_of_the_socket_leaves() {
 fn shutdown_or_abort_wakes_a_thread_on_its_own_socket() {
     for is_aborted in [false, true] {
         explore_unbounded(move || {
-            let (client, server) = leased_pair(3);
+            let (client, server) = direct_pair(3);
             let mut reading = client.try_clone().expect("a handle");
             let reader = spawn(move || reading.read(&mut [0; 8]).ok());
             without_timers(|| {
@@ -630,19 +630,19 @@ fn shutdown_or_abort_wakes_a_thread_on_its_own_socket() {
     }
 }
 
-/// The lease ends within half a second, while its thread sleeps on the socket.
+/// The direct reader ends within half a second, while its thread sleeps on the socket.
 #[test]
-fn read_outlasts_its_lease_and_times_out_on_schedule() {
+fn read_outlasts_its_direct_reader_and_times_out_on_schedule() {
     for silence in [30, 600].map(Duration::from_millis) {
         explore_unbounded(move || {
-            let (mut client, _server) = leased_pair(3);
+            let (mut client, _server) = direct_pair(3);
             client.set_read_timeout(Some(silence)).expect("not zero");
             let began = elapsed();
             let error = client.read(&mut [0; 8]).expect_err("no data was sent");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
             assert!((silence..silence + SOON).contains(&(elapsed() - began)));
 
-            let (mut client, mut late) = leased_pair(3);
+            let (mut client, mut late) = direct_pair(3);
             let reader = spawn(move || receive(&mut client, b"late"));
             sleep(silence);
             without_timers(|| {
@@ -653,7 +653,8 @@ fn read_outlasts_its_lease_and_times_out_on_schedule() {
     }
 }
 
-/// Returns a listener, its client's endpoint, and a connection whose ends both have dedicated sockets.
+/// Returns a listener, its client's endpoint, and a connection whose ends both have dedicated
+/// sockets.
 fn dedicated_pair() -> (Listener, Endpoint, [Stream; 2]) {
     let (listener, address) = listener(&with(BusyPoll::Off));
     let endpoint = endpoint(&with(BusyPoll::Off));
@@ -713,7 +714,7 @@ fn second_connection_of_a_peer_arrives_on_its_dedicated_socket() {
     });
 }
 
-/// An unused lease ends at 500 ms, so the data races with the closing of its socket.
+/// An unused direct reader ends at 500 ms, so the data races with the closing of its socket.
 #[test]
 fn data_is_not_lost_while_a_dedicated_socket_closes() {
     for at in [499_990, 500_000, 500_010].map(Duration::from_micros) {

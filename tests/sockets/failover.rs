@@ -413,7 +413,7 @@ fn trial_sockets_leave_descriptors_free() {
         // A route lookup takes one more descriptor for a moment.
         let held = stall(&mut network, DESCRIPTORS);
         assert!((100..=DESCRIPTORS / 8 + 1).contains(&held), "{held}");
-        // The spare sockets that are still open give way to new streams.
+        // The secondary sockets that are still open give way to new streams.
         open_until(&mut network, &runtime, 1_000);
     });
 }

@@ -14,6 +14,8 @@ mod cycles;
 mod dead_peers;
 mod dead_routes;
 mod descriptors;
+#[cfg(target_os = "linux")]
+mod direct_readers;
 mod eviction;
 #[cfg(target_os = "linux")]
 mod failover;
@@ -22,8 +24,6 @@ mod fairness;
 mod flows;
 #[cfg(target_os = "linux")]
 mod independence;
-#[cfg(target_os = "linux")]
-mod leases;
 mod local_address;
 mod path_mtu;
 #[cfg(target_os = "linux")]

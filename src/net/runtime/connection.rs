@@ -5,8 +5,8 @@
 //! thread.
 
 mod coalesce;
+pub(super) mod direct;
 pub(super) mod flush;
-pub(super) mod lease;
 pub(super) mod links;
 pub(super) mod observer;
 mod slot;
@@ -26,7 +26,7 @@ use aqueduct_proto::trace::Tracer;
 use aqueduct_proto::wire::Transport;
 
 use self::coalesce::Coalescer;
-use self::lease::Leasing;
+use self::direct::DirectState;
 use self::observer::{Observer, Occasion};
 use self::slot::ConnectionSlot;
 use self::sockets::SocketUse;
@@ -97,7 +97,7 @@ pub(crate) struct ConnectionState {
     /// The connection is in the event loop's queue of postponed timeouts.
     pub(super) postponed: bool,
     pub(super) coalescer: Coalescer,
-    pub(super) leasing: Leasing,
+    pub(super) direct: DirectState,
     /// The connection is closed, so it must not register further deadlines.
     closed: bool,
     /// The event loop ended while the connection was still open.
@@ -161,7 +161,7 @@ impl SharedConnection {
                 touched: false,
                 postponed: false,
                 coalescer: Coalescer::default(),
-                leasing: Leasing::default(),
+                direct: DirectState::default(),
                 closed: false,
                 orphaned: false,
                 tracer,
@@ -271,7 +271,7 @@ impl SharedConnection {
         let mut state = self.lock();
         let now = state.now(now);
         state.deadline = None;
-        self.check_lease(&mut state, now);
+        self.check_direct_reader(&mut state, now);
         if state.is_due(now) {
             state.connection().handle_timeout(now);
             state.observe(Occasion::Timer);
@@ -319,7 +319,7 @@ impl SharedConnection {
     pub(crate) fn orphan(&self) {
         let mut state = self.lock();
         state.orphaned = true;
-        self.end_lease(&mut state);
+        self.end_direct_reader(&mut state);
         let ended = || Box::new(CloseReason::LoopEnded);
         state.failure.get_or_insert_with(ended);
         drop(state);
@@ -328,9 +328,9 @@ impl SharedConnection {
 
     /// Wakes all waiters, including those that sleep in a poll.
     pub(crate) fn wake_all(&self) {
-        let holder = self.lock().leasing.other_holder();
+        let holder = self.lock().direct.other_holder();
         self.wake_waiters();
-        holder.inspect(|it| lease::wake(it));
+        holder.inspect(|it| direct::wake(it));
     }
 
     /// Whether a thread or task waits to be woken by a flush.
@@ -410,7 +410,7 @@ impl ConnectionState {
     /// not skipped if there is data or a window update to send.
     #[inline]
     pub(super) fn can_defer_flush(&mut self) -> bool {
-        self.leasing.is_held_here()
+        self.direct.is_held_here()
             && self.connection().unread() <= SHORT_MESSAGE
             && self.connection().is_quiet()
     }

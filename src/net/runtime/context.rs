@@ -1,6 +1,6 @@
 //! The part of a shard that its connections, and other shards, may use.
 
-pub(super) mod leases;
+pub(super) mod direct;
 pub(super) mod mailbox;
 pub(super) mod route_watch;
 
@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use aqueduct_proto::time::Time;
 
-use self::leases::Leases;
+use self::direct::DirectReaders;
 use self::mailbox::{Command, Mailbox};
 use self::route_watch::RouteWatch;
 use super::sys::{AtomicBool, Mutex, MutexGuard, Registry, Token, Waker, lock};
@@ -30,7 +30,7 @@ pub(crate) struct ShardContext {
     pub(crate) mailbox: Mailbox,
     pub(crate) registry: Arc<Registry>,
     pub(crate) batches: Batches,
-    pub(crate) leases: Leases,
+    pub(crate) direct_readers: DirectReaders,
     pub(crate) links: Links,
     pub(crate) acceptor: Acceptor,
     /// Opened for the first stream that can fail over to another network. `None` if that failed.
@@ -45,7 +45,7 @@ impl ShardContext {
             mailbox: Mailbox::new(Waker::new(registry, WAKER)?),
             registry: Arc::new(registry.try_clone()?),
             batches: Batches::default(),
-            leases: Leases::default(),
+            direct_readers: DirectReaders::default(),
             links: Links::default(),
             acceptor: Acceptor::default(),
             route_watch: OnceLock::new(),

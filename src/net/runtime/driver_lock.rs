@@ -1,8 +1,8 @@
 //! Guards the state of an event loop.
 //!
-//! A shard's thread takes the lock once, and keeps it. A tokio task holds it only while it is polled,
-//! so that its *stand-ins* can run the loop in between: the rescue thread, and an application's task
-//! in a call that cannot wait. None of those three ever waits for the lock.
+//! A shard's thread takes the lock once, and keeps it. A tokio task holds it only while it is
+//! polled, so that its *stand-ins* can run the loop in between: the rescue thread, and an
+//! application's task in a call that cannot wait. None of those three ever waits for the lock.
 
 use std::io;
 use std::sync::PoisonError;
@@ -53,8 +53,8 @@ impl<T> DriverLock<T> {
         lock(&self.state)
     }
 
-    /// Replaces the task, if any, with the thread that `spawn` starts. Does nothing if the loop has a
-    /// thread, or has ended.
+    /// Replaces the task, if any, with the thread that `spawn` starts. Does nothing if the loop has
+    /// a thread, or has ended.
     pub(crate) fn begin_thread(&self, spawn: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut state = self.lock();
         if !matches!(state.runner, Runner::Thread | Runner::Ended) {
@@ -104,8 +104,8 @@ impl<T> DriverLock<T> {
         state.loop_state.take()
     }
 
-    /// Releases the lock. Returns true if an attempt to take it has failed meanwhile, so that the loop
-    /// must run again.
+    /// Releases the lock. Returns true if an attempt to take it has failed meanwhile, so that the
+    /// loop must run again.
     pub(crate) fn release_from_task(&self, loop_state: Box<T>) -> bool {
         let mut state = self.lock();
         match state.runner {

@@ -5,12 +5,12 @@
 //! starved. The loop does not sleep until it has received the rest.
 
 mod behind;
+mod direct;
 mod errors;
 mod failover;
 mod flush;
 mod forwarded;
 mod handshakes;
-mod leased;
 mod links;
 mod routes;
 mod wait;
@@ -23,7 +23,7 @@ use aqueduct_proto::connection::Eviction;
 use aqueduct_proto::drive::{Handshakes, Received};
 use aqueduct_proto::time::Time;
 
-pub(crate) use self::leased::LeasedWait;
+pub(crate) use self::direct::DirectWait;
 use self::routes::{Routes, Via};
 use super::connection::{SharedConnection, Udp};
 use super::context::WAKER;
@@ -62,8 +62,8 @@ pub(crate) enum Idle {
     Poll,
 }
 
-/// The event loop of a shard, as run by the holder of its driver lock. A thread that holds a leased
-/// socket runs only the steps in [`leased`], with a state of its own.
+/// The event loop of a shard, as run by the holder of its driver lock. A thread with a direct
+/// reader runs only the steps in [`direct`], with a state of its own.
 pub(crate) struct EventLoop<'a> {
     shard: &'a Arc<Shard>,
     poller: &'a mut Poller,
@@ -299,7 +299,7 @@ impl<'a> EventLoop<'a> {
                 self.receive_errors(udp, now);
                 Ok((1, Remaining::Unknown))
             }
-            Err(_) if self.receive_on_spare(udp, now) => Ok((1, Remaining::Unknown)),
+            Err(_) if self.receive_on_secondary(udp, now) => Ok((1, Remaining::Unknown)),
             Err(error) => Err(error),
         }
     }

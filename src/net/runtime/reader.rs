@@ -9,7 +9,7 @@ pub(crate) use self::poller::Poller;
 pub(crate) use self::waits::{KEEP_FOR, Wait, Waits};
 use super::sys::Poll;
 
-/// Each event loop has one, and so has each stream that leases its socket.
+/// Each event loop has one, and so has each stream with a direct reader.
 #[derive(Debug)]
 pub(crate) struct Reader {
     poller: Poller,

@@ -4,7 +4,7 @@
 //! scheduler chooses which thread runs at each step.
 
 pub(crate) mod clock;
-pub(super) mod leasing;
+pub(super) mod direct;
 #[cfg(model)]
 #[path = "../../../tests/interleavings/src/model.rs"]
 pub mod model;

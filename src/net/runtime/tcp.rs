@@ -25,7 +25,7 @@ pub(crate) use self::link::TcpLink;
 use super::sys::process::descriptor_limit;
 use super::sys::tcp::TcpSocket;
 use super::sys::{Mutex, Registry, Token, lock};
-use super::udp::spare::Permit;
+use super::udp::secondary::Permit;
 use super::waiters::Waiters;
 
 /// Links have the tokens from here up to [`TOKENS`] more, above those of UDP sockets.
@@ -58,7 +58,7 @@ struct Entry {
     link: Arc<TcpLink>,
     role: Role,
     opened_at: Time,
-    /// Held while the link is a spare socket of a stream that still uses UDP.
+    /// Held while the link is a secondary socket of a stream that still uses UDP.
     permit: Option<Permit>,
 }
 
@@ -201,7 +201,7 @@ impl Links {
         }
     }
 
-    /// Records that a client uses this link, which is thus no spare socket.
+    /// Records that a client uses this link, which is thus no secondary socket.
     pub(crate) fn on_used(&self, token: Token) {
         let mut table = lock(&self.table);
         if let Some(entry) = table.entries.get_mut(&token) {

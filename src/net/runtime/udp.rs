@@ -1,4 +1,5 @@
-//! A shard's UDP socket: its registration, its options and receiving. [`send`] has the other direction.
+//! A shard's UDP socket: its registration, its options and receiving. [`send`] has the other
+//! direction.
 
 pub(super) mod batches;
 pub(super) mod credit;
@@ -11,9 +12,9 @@ pub(super) mod pool;
 mod reopen;
 pub(super) mod reserve;
 mod retry_queue;
+pub(super) mod secondary;
 mod send;
 mod send_queue;
-pub(super) mod spare;
 
 use std::collections::VecDeque;
 use std::io;
@@ -34,7 +35,7 @@ use self::reserve::Reserve;
 use self::retry_queue::RetryQueue;
 pub(crate) use self::send::{Sent, Unsent};
 use self::send_queue::SendQueue;
-use super::sys::leasing::mute;
+use super::sys::direct::mute;
 use super::sys::socket::{IcmpReport, Receiver, RecvBatch, Remaining, Socket, SocketOptions};
 use super::sys::tcp::Settings;
 use super::sys::{
@@ -63,8 +64,8 @@ pub(crate) struct UdpIo<W> {
     /// The socket, or `None` once it is closed.
     socket: RwLock<Option<Socket>>,
     alternatives: Mutex<Option<Box<Alternatives>>>,
-    /// Whether `alternatives` has a spare socket. This avoids taking its lock on the hot path.
-    has_spare: AtomicBool,
+    /// Whether `alternatives` has a secondary socket. This avoids taking its lock on the hot path.
+    has_secondary: AtomicBool,
     stalled: AtomicBool,
     send_queue: Mutex<SendQueue<W>>,
     retry_queue: RetryQueue<W>,
@@ -115,7 +116,7 @@ impl<W> UdpIo<W> {
             reopened_at: Mutex::default(),
             socket: RwLock::new(Some(socket)),
             alternatives: Mutex::default(),
-            has_spare: AtomicBool::new(false),
+            has_secondary: AtomicBool::new(false),
             stalled: AtomicBool::new(false),
             send_queue: Mutex::default(),
             retry_queue: RetryQueue::default(),
@@ -160,7 +161,7 @@ impl<W> UdpIo<W> {
         let Some(mut socket) = self.write_socket().take() else {
             return;
         };
-        self.close_spare();
+        self.close_secondary();
         // Queued connections hold references to this socket, so drop them to break the cycle.
         let mut send_queue = lock(&self.send_queue);
         let unsent = std::mem::take(&mut *send_queue);
@@ -236,8 +237,8 @@ impl<W> UdpIo<W> {
                 (_, None) => self.credit.on_overflow(clock::now()),
             }
         }
-        // A spare socket shares this socket's events.
-        Ok(match self.has_spare.load(Ordering::Acquire) {
+        // A secondary socket shares this socket's events.
+        Ok(match self.has_secondary.load(Ordering::Acquire) {
             true => Remaining::Unknown,
             false => remaining,
         })

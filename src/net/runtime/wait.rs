@@ -1,7 +1,7 @@
 //! Waiting for a connection or a listener, from a thread or a task.
 
 mod blocking;
-mod leased;
+mod direct;
 #[cfg(feature = "_tasks")]
 mod polling;
 

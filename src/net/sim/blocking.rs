@@ -1,7 +1,7 @@
 //! [`JobTimer`]: for how much real time a host's blocking job has lasted at least.
 //!
-//! tokio reports only when a blocking thread starts or ends. Such a thread ends as soon as it is idle,
-//! but one that has just finished its job may still take the next.
+//! tokio reports only when a blocking thread starts or ends. Such a thread ends as soon as it is
+//! idle, but one that has just finished its job may still take the next.
 
 use std::time::Duration;
 

@@ -122,12 +122,12 @@ impl World {
 
     /// Sets how much real time one job of `spawn_blocking` may take. The default is 1 s.
     ///
-    /// Virtual time stands still during each job. One that exceeds the limit may be waiting for time to
-    /// pass, so the run panics. Raise the limit for a long computation.
+    /// Virtual time stands still during each job. One that exceeds the limit may be waiting for
+    /// time to pass, so the run panics. Raise the limit for a long computation.
     ///
-    /// With a limit of zero, time does not wait for blocking work. Choose that for a worker that waits
-    /// for jobs, or for an endless series of jobs without a sleep. While such work lasts, the host's
-    /// timers can be late by 2% of its idle time, and fire together.
+    /// With a limit of zero, time does not wait for blocking work. Choose that for a worker that
+    /// waits for jobs, or for an endless series of jobs without a sleep. While such work lasts, the
+    /// host's timers can be late by 2% of its idle time, and fire together.
     pub fn set_blocking_wait(&mut self, limit: Duration) {
         self.blocking_wait = limit;
     }
@@ -171,7 +171,8 @@ impl World {
     /// Runs the world until a task has finished, and returns its output.
     ///
     /// # Panics
-    /// As [`World::run_for`], if the task is aborted or its host is killed, or after a day of virtual time.
+    /// As [`World::run_for`], if the task is aborted or its host is killed, or after a day of
+    /// virtual time.
     #[track_caller]
     pub fn join<T>(&mut self, mut task: JoinHandle<T>) -> T {
         self.run_until(JOIN_TIMEOUT, |_| task.is_finished());

@@ -11,8 +11,8 @@ use aqueduct_testkit::wait::eventually;
 use tokio::runtime::Runtime;
 
 use super::{CLIENT, Client, MESSAGE, Network, SERVER, listen, open_descriptors, runtime};
+use crate::direct_readers::while_busy;
 use crate::isolated;
-use crate::leases::while_busy;
 
 const PUBLIC: u16 = 800;
 /// The port of the first listener. The others follow it.
@@ -151,7 +151,7 @@ fn connect_leaves_a_port_whose_syns_are_unanswered() {
     });
 }
 
-/// Their threads sleep on leased sockets, which each search replaces.
+/// Their threads sleep on their own sockets, which each search replaces.
 #[test]
 fn busy_blocking_streams_find_their_servers() {
     isolated(|| {

@@ -7,7 +7,7 @@ use aqueduct_proto::drive::{News, flush};
 use aqueduct_proto::time::{Deadline, Time, Timer};
 
 use super::sockets::{ConnectionSockets, Effects};
-use super::{ConnectionState, SharedConnection, lease};
+use super::{ConnectionState, SharedConnection, direct};
 use crate::runtime::sys::MutexGuard;
 use crate::runtime::waiters::Wakeup;
 
@@ -48,9 +48,9 @@ impl SharedConnection {
         state.touched = flushed.has_more;
         let wakes_loop = self.move_deadline(&mut state, flushed.deadline);
         if flushed.ready != Readiness::default() {
-            let holder = state.leasing.other_holder();
+            let holder = state.direct.other_holder();
             self.unlock_and_wake(state, flushed.ready);
-            holder.inspect(|it| lease::wake(it));
+            holder.inspect(|it| direct::wake(it));
         } else {
             drop(state);
         }
@@ -133,8 +133,8 @@ impl SharedConnection {
     }
 
     /// Registers the connection's next deadline with the shard: a protocol timer, the time to
-    /// compact it, or the expiry of its receive credit or its lease. Compacts it now if that is
-    /// already due. Returns true if the caller must wake the event loop.
+    /// compact it, or the expiry of its receive credit or its direct reader. Compacts it now if
+    /// that is already due. Returns true if the caller must wake the event loop.
     #[inline(always)]
     fn move_deadline(&self, state: &mut ConnectionState, due: Option<Deadline>) -> bool {
         let mut deadline = due.map(rounded);
@@ -153,7 +153,7 @@ impl SharedConnection {
         {
             consider(expiry);
         }
-        if let Some(check) = state.leasing.deadline() {
+        if let Some(check) = state.direct.deadline() {
             consider(check);
         }
         if deadline != state.deadline && !state.closed {
@@ -167,7 +167,7 @@ impl SharedConnection {
     fn record(&self, state: &mut ConnectionState, news: &News) {
         if news.closed.is_some() {
             state.closed = true;
-            self.end_lease(state);
+            self.end_direct_reader(state);
         }
         if let Some(reason) = &news.failure {
             state.failure = Some(Box::new(reason.clone()));

@@ -12,7 +12,7 @@ use aqueduct_proto::wire::{Batch, Transmit, Transport};
 
 use super::SharedConnection;
 use crate::runtime::sys::tcp::TcpSocket;
-use crate::runtime::udp::spare::Permit;
+use crate::runtime::udp::secondary::Permit;
 
 impl SharedConnection {
     pub(super) fn open_link(&self, connection: &Connection, id: LinkId) -> Result<(), LinkError> {
@@ -20,8 +20,8 @@ impl SharedConnection {
         if !udp.options.namespace.is_current() {
             return Err(LinkError::Other);
         }
-        let is_spare = connection.is_open() && connection.transport() == Transport::Udp;
-        let permit = match is_spare.then(|| Permit::acquire(remote)).transpose() {
+        let is_secondary = connection.is_open() && connection.transport() == Transport::Udp;
+        let permit = match is_secondary.then(|| Permit::acquire(remote)).transpose() {
             Ok(permit) => permit,
             Err(TrialError::Busy) => return Err(LinkError::Busy),
             Err(TrialError::Unreachable) => return Err(LinkError::Other),

@@ -16,13 +16,13 @@ const FIRST_COMPACT_AFTER: Duration = Duration::from_millis(20);
 const COMPACT_AFTER: Duration = Duration::from_secs(1);
 /// The most allocations that are kept for reuse. That is enough to unpack the connections whose
 /// idle probes are due in one wakeup, when 10,000 are idle.
-const SPARES_MAX: usize = 128;
+const FREE_MAX: usize = 128;
 
 /// The allocations that packing has freed, kept for unpacking. They are too large for the
 /// allocator's per-thread cache, and each idle probe needs one. Only `try_lock` is used on this
 /// mutex.
 #[expect(clippy::vec_box, reason = "the boxes are what is reused")]
-static SPARES: Mutex<Vec<Box<Connection>>> = Mutex::new(Vec::new());
+static FREE_LIST: Mutex<Vec<Box<Connection>>> = Mutex::new(Vec::new());
 
 /// A connection that is either unpacked or packed.
 #[derive(Debug)]
@@ -82,10 +82,10 @@ impl ConnectionSlot {
 
 fn pack(mut connection: Box<Connection>) -> Packed {
     let packed = connection.pack_in_place();
-    if let Ok(mut spares) = SPARES.try_lock()
-        && spares.len() < SPARES_MAX
+    if let Ok(mut free) = FREE_LIST.try_lock()
+        && free.len() < FREE_MAX
     {
-        spares.push(connection);
+        free.push(connection);
     }
     packed
 }
@@ -93,11 +93,11 @@ fn pack(mut connection: Box<Connection>) -> Packed {
 #[cold]
 fn unpack(packed: &mut Option<Packed>) -> Box<Connection> {
     let packed = packed.take().expect("a slot holds one of the two forms");
-    let spare = SPARES.try_lock().ok().and_then(|mut spares| spares.pop());
-    match spare {
-        Some(mut spare) => {
-            *spare = packed.unpack();
-            spare
+    let reused = FREE_LIST.try_lock().ok().and_then(|mut free| free.pop());
+    match reused {
+        Some(mut reused) => {
+            *reused = packed.unpack();
+            reused
         }
         None => Box::new(packed.unpack()),
     }

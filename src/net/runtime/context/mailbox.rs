@@ -27,9 +27,9 @@ pub(crate) enum Command {
     ForwardedPacket(ForwardedPacket),
     /// Serve a link that another shard has accepted.
     Link(AcceptedLink),
-    /// Read and close the dedicated socket with this token, whose lease has ended.
+    /// Read and close the dedicated socket with this token, whose direct reader has ended.
     CloseDedicated(Token),
-    /// End the loop, because a thread has failed while it served a leased socket.
+    /// End the loop, because a thread has failed while it used a direct reader.
     Stop,
     /// Panic, to simulate a bug in the loop.
     #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The event loop's part in failover: route changes, and the datagrams of spare sockets. Those
+//! The event loop's part in failover: route changes, and the datagrams of secondary sockets. Those
 //! reach only the socket's own connection, and get no stateless reply.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use super::EventLoop;
 use super::routes::Via;
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::sys::{Namespace, clock};
-use crate::runtime::udp::spare::source_toward;
+use crate::runtime::udp::secondary::source_toward;
 
 impl EventLoop<'_> {
     /// Tells each connection whose route now has another source address.
@@ -40,12 +40,12 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Receives one batch from the spare socket of `udp`. Returns false if there is none.
-    pub(super) fn receive_on_spare(&mut self, udp: &Arc<Udp>, now: Time) -> bool {
-        if !self.inbound.receive_on_spare(udp) {
+    /// Receives one batch from the secondary socket of `udp`. Returns false if there is none.
+    pub(super) fn receive_on_secondary(&mut self, udp: &Arc<Udp>, now: Time) -> bool {
+        if !self.inbound.receive_on_secondary(udp) {
             return false;
         }
-        self.deliver(udp, Via::Spare, clock::now().max(now));
+        self.deliver(udp, Via::Secondary, clock::now().max(now));
         true
     }
 }

@@ -40,8 +40,8 @@ pub(super) enum Via<'a> {
     Dedicated(&'a Udp),
     /// The socket of another shard at that address.
     OtherShard,
-    /// Its spare, which serves only the socket's own connection.
-    Spare,
+    /// Its secondary socket, which serves only the socket's own connection.
+    Secondary,
     /// A link serves one connection. An accepted one finds it by its first valid packet.
     Link(&'a TcpLink),
 }
@@ -116,7 +116,7 @@ impl Routes<'_> {
                 now,
                 Carrier::Socket,
             ),
-            Via::Spare => self.deliver_from_spare(&mut held, datagrams),
+            Via::Secondary => self.deliver_from_secondary(&mut held, datagrams),
             Via::Link(link) => self.deliver_from_link(link, &conn, &mut held, datagrams),
         }?;
         let is_new = SharedConnection::touch(&mut held);
@@ -137,18 +137,18 @@ impl Routes<'_> {
             Via::Socket | Via::Dedicated(_) | Via::OtherShard => {
                 datagrams.is_from_peer() && self.shard.finish_migration(self.state, conn, self.udp)
             }
-            Via::Spare => false,
+            Via::Secondary => false,
             Via::Link(_) => true,
         }
     }
 
     #[cold]
-    fn deliver_from_spare(
+    fn deliver_from_secondary(
         &mut self,
         held: &mut ConnectionState,
         datagrams: &mut Received<'_>,
     ) -> Option<Delivery> {
-        if !self.udp.has_spare_toward(datagrams.meta().from) {
+        if !self.udp.has_secondary_toward(datagrams.meta().from) {
             return None;
         }
         let (now, is_opening) = (held.now(self.now), !held.connection().is_open());
@@ -211,7 +211,7 @@ impl Routes<'_> {
                     .is_some_and(|(_, owner)| owner.is_none())
         };
         match (destination, self.via) {
-            (_, Via::Spare) => {}
+            (_, Via::Secondary) => {}
             (_, Via::Link(link)) if !is_pending(link) => {}
             (Destination::Arrival(arrival), _) => {
                 self.admit(arrival, datagrams);

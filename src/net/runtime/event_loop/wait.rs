@@ -7,7 +7,8 @@ use super::{EventLoop, Idle};
 use crate::runtime::sys::clock;
 
 impl EventLoop<'_> {
-    /// Collects the pending events. If `idle` allows it and no work is left, it waits for the first.
+    /// Collects the pending events. If `idle` allows it and no work is left, it waits for the
+    /// first.
     pub(super) fn wait(&mut self, idle: Idle) -> io::Result<()> {
         let timeout = match idle == Idle::Sleep && self.is_idle() {
             true => self.arm_timer(),

@@ -37,11 +37,12 @@ impl Inbound {
         udp.receive(&mut self.receiver, most, &mut self.batches)
     }
 
-    /// Replaces the batches with one from the spare socket of `udp`. Returns false if there is none.
-    pub(crate) fn receive_on_spare<W>(&mut self, udp: &UdpIo<W>) -> bool {
+    /// Replaces the batches with one from the secondary socket of `udp`. Returns false if there is
+    /// none.
+    pub(crate) fn receive_on_secondary<W>(&mut self, udp: &UdpIo<W>) -> bool {
         self.batches.clear();
         self.batches
-            .extend(udp.receive_on_spare(&mut self.receiver));
+            .extend(udp.receive_on_secondary(&mut self.receiver));
         !self.batches.is_empty()
     }
 

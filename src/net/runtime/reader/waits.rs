@@ -1,4 +1,4 @@
-//! [`Waits`]: how the last waits on a leased socket went, which predicts the next.
+//! [`Waits`]: how the last waits in a direct reader went, which predicts the next.
 
 use std::time::Duration;
 
@@ -30,8 +30,9 @@ pub(crate) struct Wait {
     began: Time,
     /// How long the wait may busy-poll before it sleeps.
     budget: Duration,
-    /// The number of streams that share the event loop's checks of kept sockets. The more there are,
-    /// the longer each may take between two waits before those checks cost more than they save.
+    /// The number of streams that share the event loop's checks of kept sockets. The more there
+    /// are, the longer each may take between two waits before those checks cost more than they
+    /// save.
     sharers: u32,
     /// Whether busy polling has ended without a datagram.
     pub(crate) slept: bool,

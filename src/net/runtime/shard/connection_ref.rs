@@ -55,7 +55,7 @@ impl ConnectionRef {
             // before the FIN is queued.
             if self.mark_released() {
                 state.observe(Occasion::Release);
-                self.end_lease(state);
+                self.end_direct_reader(state);
                 let linger = state.options.linger.map_or(Linger::Background, Linger::For);
                 state.connection().release(now, linger);
             }

@@ -9,8 +9,8 @@ use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::sys::socket::SocketOptions;
 
 impl Shard {
-    /// Opens a socket that receives what `remote` sends to `conn`. It fails if that address has another
-    /// connection in this shard.
+    /// Opens a socket that receives what `remote` sends to `conn`. It fails if that address has
+    /// another connection in this shard.
     pub(crate) fn open_dedicated(
         self: &Arc<Self>,
         conn: &SharedConnection,

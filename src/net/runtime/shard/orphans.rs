@@ -124,7 +124,7 @@ impl Shard {
         let now = state.now(clock::now());
         if max == 0 {
             let connections = state.connections.iter().flatten();
-            connections.for_each(|conn| conn.udp().close_spare());
+            connections.for_each(|conn| conn.udp().close_secondary());
         }
         let finished_max = max.saturating_sub(state.orphans.waiting.len());
         state.sockets.trim(&self.context.registry, finished_max);

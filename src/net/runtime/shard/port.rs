@@ -1,7 +1,8 @@
 //! The shards that share one local address, and what each keeps for that.
 //!
-//! [`SharedPort`] holds the sockets. The child modules add [`further`] sockets to a busy listener, open
-//! [`dedicated`] ones for busy streams, and [`handover`] passes the sockets to another process.
+//! [`SharedPort`] holds the sockets. The child modules add [`further`] sockets to a busy listener,
+//! open [`dedicated`] ones for busy streams, and [`handover`] passes the sockets to another
+//! process.
 
 mod dedicated;
 mod further;

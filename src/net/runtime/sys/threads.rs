@@ -6,7 +6,7 @@
 //! | Thread | Purpose |
 //! |---|---|
 //! | `aqueduct-N` | Drives a shard in the background |
-//! | `aqueduct-spare` | Drives the shards of all tokio runtimes that are blocked or parked |
+//! | `aqueduct-rescue` | Drives the shards of all tokio runtimes that are blocked or parked |
 //! | `aqueduct-exit` | Starts with the first socket, and closes the streams at the exit |
 //! | `aqueduct-log` | Starts with the first event that is wanted, and calls the `tracing` subscriber |
 //! | `aqueduct-offer` | Offers a dropped listener's sockets to other processes, for a restart |

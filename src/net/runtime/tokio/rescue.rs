@@ -135,7 +135,7 @@ impl Rescue {
             entries: HashMap::new(),
             checks: VecDeque::new(),
         };
-        thread::spawn("aqueduct-spare".into(), || worker.run())?;
+        thread::spawn("aqueduct-rescue".into(), || worker.run())?;
         Ok(known.insert(rescue).clone())
     }
 

@@ -36,7 +36,7 @@ const GRANT_MAX: u64 = 240 << 10;
 const ALLOWANCE: u64 = 32 << 10;
 /// How long a grant of credit counts against the socket's credit pool. A dead or slow sender delays
 /// others by at most this.
-const LEASE: Duration = Duration::from_millis(20);
+const GRANT_LIFETIME: Duration = Duration::from_millis(20);
 /// A sender with at least this RTT needs no credit, because its data in flight is mostly in the
 /// network and not in the socket buffer.
 const LOW_RTT: Duration = Inflow::NEAR_RTT;
@@ -44,7 +44,7 @@ const LOW_RTT: Duration = Inflow::NEAR_RTT;
 /// measured again before its sender may send without credit.
 const DOUBTFUL_RTT: Duration = Duration::from_millis(30);
 /// The number of probes that measure an RTT again because load may have inflated it. They are a
-/// [`LEASE`] apart.
+/// [`GRANT_LIFETIME`] apart.
 const RTT_PROBES: u8 = 8;
 /// How long a socket counts as the bottleneck after the event loop was behind with many senders.
 const BOTTLENECK_FOR: Duration = Duration::from_millis(200);
@@ -128,7 +128,8 @@ impl Share {
 
     /// Returns true if a PROBE must be sent now, because the true RTT may be lower than measured.
     pub(crate) fn take_rtt_probe(&mut self, now: Time, inflow: Inflow) -> bool {
-        let is_due = inflow.has_more && self.is_in_doubt(inflow) && now - self.probed_at >= LEASE;
+        let is_due =
+            inflow.has_more && self.is_in_doubt(inflow) && now - self.probed_at >= GRANT_LIFETIME;
         if is_due {
             (self.rtt_probes, self.probed_at) = (self.rtt_probes + 1, now);
         }
@@ -149,7 +150,7 @@ impl Share {
         self.granted = bytes.min(inflow.window_end.saturating_sub(inflow.received));
         self.limit = inflow.received + self.granted;
         self.charged = self.granted;
-        self.expires = now + LEASE;
+        self.expires = now + GRANT_LIFETIME;
     }
 }
 

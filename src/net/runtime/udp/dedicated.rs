@@ -1,4 +1,4 @@
-//! A socket that receives for one of a shared socket's connections, so that its stream can lease it.
+//! A socket that receives for one of a shared socket's connections, for the stream's direct reader.
 //!
 //! Its datagrams count as those of the shared socket, on which the connection still sends.
 

@@ -15,7 +15,7 @@ use aqueduct_proto::connection::{Carriers, SearchBudget, Trial, TrialError};
 use aqueduct_proto::wire::{Batch, Transmit};
 
 use super::UdpIo;
-use super::spare::{Permit, source_toward};
+use super::secondary::{Permit, source_toward};
 use crate::runtime::sys::socket::{Receiver, RecvBatch, Socket, SocketOptions, is_icmp_error};
 use crate::runtime::sys::{Interest, Registry, lock};
 
@@ -31,11 +31,11 @@ pub(super) struct Alternatives {
     addresses: Vec<SocketAddr>,
     /// The local address that the routing table gave last, or `None` if it had no route.
     source: Option<IpAddr>,
-    /// The spare, or the ports of a search. They all lead to one address.
-    spares: Vec<Spare>,
-    /// The number of the spare that sends.
+    /// The secondary socket, or the ports of a search. They all lead to one address.
+    secondaries: Vec<Secondary>,
+    /// The number of the secondary socket that sends.
     selected: usize,
-    /// The number of the spare that has received last.
+    /// The number of the secondary socket that has received last.
     receiving: usize,
     /// The address of the trial socket on which the connection was opened, if there was one.
     opened_from: Option<SocketAddr>,
@@ -43,7 +43,7 @@ pub(super) struct Alternatives {
 
 /// A socket on trial, or the one that a trial has replaced.
 #[derive(Debug)]
-struct Spare {
+struct Secondary {
     /// The number of the port in a search, or else 0.
     number: usize,
     socket: Socket,
@@ -59,7 +59,7 @@ pub(crate) struct UdpCarriers<'a, W> {
 }
 
 impl<W> UdpCarriers<'_, W> {
-    /// Opens the spare with this number, toward the peer's address with this index.
+    /// Opens the secondary socket with this number, toward the peer's address with this index.
     fn open(&self, number: usize, index: usize) -> Result<Trial, TrialError> {
         let peer = self
             .udp
@@ -95,12 +95,12 @@ impl<W> Carriers for UdpCarriers<'_, W> {
         if !self.udp.is_replaceable() {
             return Err(TrialError::Busy);
         }
-        self.udp.close_spare();
+        self.udp.close_secondary();
         self.open(0, index)
     }
 
     fn close_spare(&mut self) {
-        self.udp.close_spare();
+        self.udp.close_secondary();
     }
 
     fn search_budget(&self) -> Option<Arc<SearchBudget>> {
@@ -112,7 +112,7 @@ impl<W> Carriers for UdpCarriers<'_, W> {
             return Err(TrialError::Busy);
         }
         if let Some(alternatives) = lock(&self.udp.alternatives).as_mut() {
-            alternatives.spares.retain(|it| it.number != port);
+            alternatives.secondaries.retain(|it| it.number != port);
         }
         let index = (0..self.count()).find(|it| self.udp.is_peer_address(*it, remote));
         self.open(port, index.ok_or(TrialError::Unreachable)?)
@@ -168,40 +168,51 @@ impl<W> UdpIo<W> {
     }
 
     /// Closes the trial sockets or the replaced socket.
-    pub(crate) fn close_spare(&self) {
+    pub(crate) fn close_secondary(&self) {
         if let Some(alternatives) = lock(&self.alternatives).as_mut() {
-            self.has_spare.store(false, Ordering::Release);
-            alternatives.spares = Vec::new();
+            self.has_secondary.store(false, Ordering::Release);
+            alternatives.secondaries = Vec::new();
         }
     }
 
     /// Sends a batch on the selected trial socket. Any error counts as packet loss.
     pub(crate) fn send_on_trial(&self, to: &Transmit, batch: &Batch) {
-        let sent = self.with_spares(|it| {
-            let spare = it.spares.iter().find(|spare| spare.number == it.selected)?;
-            Some(spare.socket.send(to, batch.bytes(), batch.segment_size()))
+        let sent = self.with_secondaries(|it| {
+            let secondary = it
+                .secondaries
+                .iter()
+                .find(|secondary| secondary.number == it.selected)?;
+            Some(
+                secondary
+                    .socket
+                    .send(to, batch.bytes(), batch.segment_size()),
+            )
         });
         if let Some(Err(error)) = sent {
             aqueduct_proto::log!(DEBUG, ?error, "cannot send on a trial socket");
         }
     }
 
-    /// Receives from any spare socket that has a datagram.
-    pub(crate) fn receive_on_spare(&self, into: &mut Receiver) -> Option<RecvBatch> {
-        self.with_spares(|it| {
-            let mut spares = it.spares.iter();
-            let (number, batch) = spares.find_map(|it| Some((it.number, it.receive(into)?)))?;
+    /// Receives from any secondary socket that has a datagram.
+    pub(crate) fn receive_on_secondary(&self, into: &mut Receiver) -> Option<RecvBatch> {
+        self.with_secondaries(|it| {
+            let mut secondaries = it.secondaries.iter();
+            let (number, batch) =
+                secondaries.find_map(|it| Some((it.number, it.receive(into)?)))?;
             it.receiving = number;
             Some(batch)
         })
     }
 
-    /// Whether the spare socket leads to this address. Another thread may have opened a new trial
-    /// since a datagram was received on it. Call this under the connection's lock.
-    pub(crate) fn has_spare_toward(&self, peer: SocketAddr) -> bool {
-        let index = self.with_spares(|it| {
-            let spare = it.spares.iter().find(|spare| spare.number == it.receiving);
-            spare.map(|it| it.address)
+    /// Whether the secondary socket leads to this address. Another thread may have opened a new
+    /// trial since a datagram was received on it. Call this under the connection's lock.
+    pub(crate) fn has_secondary_toward(&self, peer: SocketAddr) -> bool {
+        let index = self.with_secondaries(|it| {
+            let secondary = it
+                .secondaries
+                .iter()
+                .find(|secondary| secondary.number == it.receiving);
+            secondary.map(|it| it.address)
         });
         index.is_some_and(|index| self.is_peer_address(index, peer))
     }
@@ -213,7 +224,7 @@ impl<W> UdpIo<W> {
         let Some(Alternatives {
             addresses,
             source,
-            spares,
+            secondaries,
             receiving,
             opened_from,
             ..
@@ -221,8 +232,8 @@ impl<W> UdpIo<W> {
         else {
             return;
         };
-        spares.retain(|it| it.number == *receiving);
-        let (Some(old), mut socket) = (spares.first_mut(), self.write_socket()) else {
+        secondaries.retain(|it| it.number == *receiving);
+        let (Some(old), mut socket) = (secondaries.first_mut(), self.write_socket()) else {
             return;
         };
         let (index, Some(in_use)) = (old.address, socket.as_mut()) else {
@@ -253,8 +264,9 @@ impl<W> UdpIo<W> {
             ?peer,
             "a connection has failed over to a new socket"
         );
-        spares.retain(|it| !it.permit.is_scarce());
-        self.has_spare.store(!spares.is_empty(), Ordering::Release);
+        secondaries.retain(|it| !it.permit.is_scarce());
+        self.has_secondary
+            .store(!secondaries.is_empty(), Ordering::Release);
     }
 
     /// Returns the address of the trial socket on which the connection was opened, if there was one.
@@ -267,7 +279,7 @@ impl<W> UdpIo<W> {
             Box::new(Alternatives {
                 addresses: Vec::new(),
                 source: Some(self.local.ip()),
-                spares: Vec::new(),
+                secondaries: Vec::new(),
                 selected: 0,
                 receiving: 0,
                 opened_from: None,
@@ -309,28 +321,28 @@ impl<W> UdpIo<W> {
         registry.register(&mut socket, self.token, Interest::READABLE)?;
         let alternatives = self.or_new(&mut alternatives);
         alternatives.selected = number;
-        alternatives.spares.push(Spare {
+        alternatives.secondaries.push(Secondary {
             number,
             socket,
             address: index,
             permit,
         });
-        self.has_spare.store(true, Ordering::Release);
+        self.has_secondary.store(true, Ordering::Release);
         Ok(Trial {
             remote,
             is_new_path,
         })
     }
 
-    fn with_spares<T>(&self, act: impl FnOnce(&mut Alternatives) -> Option<T>) -> Option<T> {
-        if !self.has_spare.load(Ordering::Acquire) {
+    fn with_secondaries<T>(&self, act: impl FnOnce(&mut Alternatives) -> Option<T>) -> Option<T> {
+        if !self.has_secondary.load(Ordering::Acquire) {
             return None;
         }
         act(lock(&self.alternatives).as_mut()?)
     }
 }
 
-impl Spare {
+impl Secondary {
     /// Receives one batch, and discards ICMP errors.
     fn receive(&self, into: &mut Receiver) -> Option<RecvBatch> {
         for _ in 0..ERRORS_MAX {

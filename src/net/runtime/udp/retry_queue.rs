@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering;
 
 use aqueduct_proto::time::Time;
 
-use super::{PartialSend, StopReason, UdpIo, Unsent};
+use super::UdpIo;
+use super::send::{PartialSend, StopReason, Unsent};
 use crate::runtime::sys::{AtomicBool, Mutex, lock};
 
 /// The number of retries without progress after which a batch is treated as lost. The limit is

@@ -1,9 +1,9 @@
 //! Sends batches on a shard's socket, and sends datagrams singly where GSO fails.
 //!
-//! Any thread may send. A full send buffer stalls the socket: see [`send_queue`](super::send_queue).
-//! Connections that have little part in this continue in the [`reserve`](super::reserve). A full
-//! device queue affects only the connections that are routed through it. They wait in the
-//! [`retry_queue`](super::retry_queue), and the others continue.
+//! Any thread may send. A full send buffer stalls the socket: see
+//! [`send_queue`](super::send_queue). Connections that have little part in this continue in the
+//! [`reserve`](super::reserve). A full device queue affects only the connections that are routed
+//! through it. They wait in the [`retry_queue`](super::retry_queue), and the others continue.
 
 use std::sync::atomic::Ordering;
 

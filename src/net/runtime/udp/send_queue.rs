@@ -1,7 +1,7 @@
 //! Backpressure from a full send buffer.
 //!
-//! While that buffer is full, the socket is *stalled*: unsent packets are queued here in order, no new
-//! ones are built, and the event loop sends them when there is space.
+//! While that buffer is full, the socket is *stalled*: unsent packets are queued here in order, no
+//! new ones are built, and the event loop sends them when there is space.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

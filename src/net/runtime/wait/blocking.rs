@@ -6,7 +6,7 @@
 use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::connection::Connection;
 
-use super::leased::Borrowing;
+use super::direct::Borrowing;
 use crate::runtime::connection::{ConnectionState, Options, Side};
 use crate::runtime::shard::Backlog;
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
@@ -69,17 +69,17 @@ impl ConnectionRef {
                 Limit::After(wait) => Some(*deadline.get_or_insert_with(|| clock::now() + wait)),
             };
             if !std::mem::replace(&mut has_blocked, true) {
-                if state.leasing.on_blocked(clock::now) {
+                if state.direct.on_blocked(clock::now) {
                     drop(state);
-                    self.try_lease();
+                    self.try_direct_reader();
                     (state, has_blocked) = (self.lock(), false);
                     continue;
                 }
                 let busy_poll = busy_poll(state.connection());
                 borrowing = Borrowing::begin(self, &mut state, busy_poll);
             }
-            // The lease may have ended during the last wait.
-            borrowing.take_if(|_| !state.leasing.is_held_here());
+            // The direct reader may have ended during the last wait.
+            borrowing.take_if(|_| !state.direct.is_held_here());
             let in_time;
             (state, in_time) = match &mut borrowing {
                 Some(borrowing) => borrowing.wait(state, until),

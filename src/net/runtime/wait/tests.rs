@@ -51,18 +51,26 @@ fn busy_stream_needs_no_event_loop_for_its_requests() {
         let echo = thread::spawn(move || std::io::copy(&mut &server, &mut &server).unwrap());
         let mut stopped = None;
         eventually(
-            "the streams have leases, and their loops are stopped",
+            "the streams have direct readers, and their loops are stopped",
             || {
                 (0..100).for_each(|seed| request(&client, seed));
                 stopped = Some(shards.each_ref().map(Paused::new));
-                stopped.take_if(|_| !shards.iter().all(|it| it.context.leases.count() > 0));
+                stopped.take_if(|_| {
+                    !shards
+                        .iter()
+                        .all(|it| it.context.direct_readers.count() > 0)
+                });
                 stopped.is_some()
             },
         );
         (0..100).for_each(|seed| request(&client, seed));
         drop((stopped, client));
         echo.join().unwrap();
-        assert!(!shards.iter().any(|it| it.context.leases.count() > 0));
+        assert!(
+            !shards
+                .iter()
+                .any(|it| it.context.direct_readers.count() > 0)
+        );
         shards[0].disown();
     });
 }

@@ -8,7 +8,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
 
 use super::server::Key;
 use super::{Hosts, V4, V6, assert_echo, served_by, under_load, with_hosts};
-use crate::leases::{dedicated, while_busy};
+use crate::direct_readers::{dedicated, while_busy};
 
 /// One shard with Linux's usual buffer.
 const USUAL: &str = "1x212992";

@@ -13,8 +13,8 @@ use crate::runtime::sys::{MutexGuard, lock};
 pub(super) type Dedicated = Vec<(Weak<Shard>, Weak<Udp>)>;
 
 impl Port {
-    /// Closes the dedicated sockets, and keeps others from opening while the guard lives. Their queued
-    /// datagrams are lost, and their streams go back to the shared sockets.
+    /// Closes the dedicated sockets, and keeps others from opening while the guard lives. Their
+    /// queued datagrams are lost, and their streams go back to the shared sockets.
     pub(super) fn close_dedicated(&self) -> MutexGuard<'_, Dedicated> {
         let mut dedicated = lock(&self.dedicated);
         for (shard, udp) in dedicated.drain(..).filter_map(|it| upgrade(&it)) {

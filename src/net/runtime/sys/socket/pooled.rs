@@ -21,7 +21,7 @@ const SOCKETS_MAX: usize = 16;
 const BYTES_MAX: usize = 8 << 20;
 
 /// Returns how many sockets with this receive buffer each shard of a busy listener reads. `share`
-/// is the most bytes that the host can spare for them.
+/// is the most bytes that the host can afford for them.
 pub(super) fn sockets_per_shard(shards: usize, buffer: usize, share: usize) -> usize {
     let wanted = BYTES_MAX.min(share).checked_div(buffer).unwrap_or(0);
     wanted.min(SOCKETS_MAX / shards).max(1)

@@ -84,7 +84,7 @@ fn silent_sender_delays_others_until_its_grant_expires() {
     let mut socket = Socket::overflowed(2);
     assert_eq!([0, 1].map(|id| socket.credit_of(id)), [POOL, 0]);
     socket.now = socket.senders[0].share.deadline().unwrap();
-    assert_eq!(socket.now, DROPPED_AT + LEASE);
+    assert_eq!(socket.now, DROPPED_AT + GRANT_LIFETIME);
     socket.flush(0);
     assert_eq!(socket.credit_of(1), POOL / 2);
     assert_eq!(socket.senders[0].share.deadline(), None);
@@ -145,7 +145,7 @@ fn credit_limit_is_lifted_once_high_rtt_is_confirmed() {
             now += Duration::from_millis(1);
         }
         assert_eq!(probes, expected_probes);
-        assert!(now - DROPPED_AT <= LEASE * u32::from(probes));
+        assert!(now - DROPPED_AT <= GRANT_LIFETIME * u32::from(probes));
     }
 }
 
@@ -161,7 +161,7 @@ fn doubtful_sender_takes_turns_while_the_socket_is_the_bottleneck() {
     };
     let mut now = DROPPED_AT;
     for _ in 0..4 * RTT_PROBES {
-        now += LEASE;
+        now += GRANT_LIFETIME;
         credit.on_bottleneck(now);
         assert!(credit.update(now, &id, &mut share, Some(inflow)).is_some());
         share.take_rtt_probe(now, inflow);

@@ -13,7 +13,7 @@ use nix::libc;
 /// The most messages that one call receives.
 pub(super) const MESSAGES_MAX: usize = 8;
 /// Space for both kinds of packet info and of ECN bits, the GRO segment size and the drop count,
-/// with some to spare for options that were set on an adopted socket.
+/// with extra room for options that were set on an adopted socket.
 const CONTROL_BYTES: usize = 256;
 
 /// Everything that the kernel reports about a message, other than its data.

@@ -1,9 +1,10 @@
-//! Where a stream can lease its socket, and how many streams may.
+//! Where a stream can have a direct reader, and how many streams may.
 //!
-//! Once the CPU is full, each thread with a lease gets as much of it as the event loop, which
-//! receives for all other streams. So leases exist only while every busy stream can have one.
+//! Once the CPU is full, each thread with a direct reader gets as much of it as the event loop,
+//! which receives for all other streams. So direct readers exist only while every busy stream can
+//! have one.
 //!
-//! A leased socket is registered with two polls, which only Linux's socket allows.
+//! A direct reader's socket is registered with two polls, which only Linux's socket allows.
 
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
@@ -15,17 +16,17 @@ use super::process::descriptor_limit;
 #[cfg(not(model))]
 use super::{Interest, Registry, Token, socket::Socket};
 
-/// Whether streams can lease their sockets on this platform.
-pub(crate) const CAN_LEASE: bool = cfg!(any(
+/// Whether streams can have direct readers on this platform.
+pub(crate) const CAN_READ_DIRECTLY: bool = cfg!(any(
     model,
     all(target_os = "linux", not(feature = "_portable"))
 ));
 
-/// The most leases of a process. With more busy streams, the event loop is as fast, because it finds
-/// several datagrams in each iteration.
-const LEASES_MAX: usize = 8;
-/// A process has at most one lease for this many descriptors of its limit.
-const DESCRIPTORS_PER_LEASE: usize = 32;
+/// The most direct readers of a process. With more busy streams, the event loop is as fast, because
+/// it finds several datagrams in each iteration.
+const READERS_MAX: usize = 8;
+/// A process has at most one direct reader for this many descriptors of its limit.
+const DESCRIPTORS_PER_READER: usize = 32;
 
 #[cfg(not(model))]
 static DEMAND: Demand = Demand::new();
@@ -34,11 +35,11 @@ shuttle::lazy_static! {
     static ref DEMAND: Demand = Demand::new();
 }
 
-/// The leases of a process, and the streams that compete for them.
+/// The direct readers of a process, and the streams that compete for them.
 struct Demand {
     granted: AtomicUsize,
-    /// The busy streams of the last even and the last odd period. The low byte has their number, and
-    /// the rest that of the period. A lock could stay taken in a forked child.
+    /// The busy streams of the last even and the last odd period. The low byte has their number,
+    /// and the rest that of the period. A lock could stay taken in a forked child.
     busy: [AtomicU32; 2],
 }
 
@@ -72,24 +73,24 @@ pub(crate) fn count_busy(period: u32) {
     DEMAND.add_busy(period);
 }
 
-/// Whether the process has a lease for each of its busy streams.
+/// Whether the process has a direct reader for each of its busy streams.
 pub(crate) fn has_enough(period: u32) -> bool {
-    DEMAND.busy(period) <= leases_max()
+    DEMAND.busy(period) <= readers_max()
 }
 
-fn leases_max() -> usize {
-    LEASES_MAX.min(descriptor_limit() / DESCRIPTORS_PER_LEASE)
+fn readers_max() -> usize {
+    READERS_MAX.min(descriptor_limit() / DESCRIPTORS_PER_READER)
 }
 
-/// The right to use the descriptors of one lease.
+/// The right to use the descriptors of one direct reader.
 #[derive(Debug)]
 pub(crate) struct Permit(());
 
 impl Permit {
-    /// Returns a permit and the lease's poll. It fails if half of the descriptors are in use,
-    /// because the application needs the rest more.
+    /// Returns a permit and the direct reader's poll. It fails if half of the descriptors are in
+    /// use, because the application needs the rest more.
     pub(crate) fn acquire() -> io::Result<(Permit, Poll)> {
-        let max = leases_max();
+        let max = readers_max();
         let add = |granted| (granted < max).then_some(granted + 1);
         let added = DEMAND.granted.try_update(Relaxed, Relaxed, add);
         added.map_err(|_| io::ErrorKind::QuotaExceeded)?;
@@ -111,8 +112,8 @@ impl Drop for Permit {
 
 /// Registers a socket for errors only, and for writing if `interest` includes that.
 ///
-/// mio has no empty interest. `Interest::PRIORITY` cannot stand in for one, because Linux then wakes
-/// the polling thread for each datagram, only to put it back to sleep.
+/// mio has no empty interest. `Interest::PRIORITY` cannot stand in for one, because Linux then
+/// wakes the polling thread for each datagram, only to put it back to sleep.
 #[cfg(all(target_os = "linux", not(model)))]
 pub(crate) fn mute(
     registry: &Registry,
@@ -128,7 +129,7 @@ pub(crate) fn mute(
     Ok(modify(registry, &*socket.as_socket(), data, flags)?)
 }
 
-/// Fails, because no socket is leased on this platform.
+/// Fails, because this platform has no direct readers.
 #[cfg(not(any(target_os = "linux", model)))]
 pub(crate) fn mute(_: &Registry, _: &mut Socket, _: Token, _: Interest) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())

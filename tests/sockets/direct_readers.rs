@@ -1,4 +1,4 @@
-//! Streams on which threads block often, so that they lease their own or a dedicated socket.
+//! Streams on which threads block often, so that they get direct readers.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr};
@@ -130,9 +130,9 @@ fn only_busy_streams_have_dedicated_sockets() {
     });
 }
 
-/// Both ends of a stream are in this process, so each connection needs two leases.
+/// Both ends of a stream are in this process, so each connection needs two direct readers.
 #[test]
-fn leases_exist_only_while_every_busy_stream_can_have_one() {
+fn direct_readers_exist_only_while_every_busy_stream_can_have_one() {
     isolated(|| {
         let (listener, port) = listener("127.0.0.1:0", 1);
         let connect = |_| served(&listener, Stream::connect(("127.0.0.1", port)));
@@ -140,9 +140,9 @@ fn leases_exist_only_while_every_busy_stream_can_have_one() {
         let before = descriptors();
         while_busy(&few, || {
             let has_all = || dedicated(port).len() == few.len();
-            eventually("the few have leases", has_all);
+            eventually("the few have direct readers", has_all);
             while_busy(&more, || {
-                eventually("all leases end", || descriptors() <= before);
+                eventually("all direct readers end", || descriptors() <= before);
             });
             eventually("the few have them again", has_all);
         });
@@ -150,7 +150,7 @@ fn leases_exist_only_while_every_busy_stream_can_have_one() {
 }
 
 #[test]
-fn leases_take_a_bounded_share_of_the_descriptors() {
+fn direct_readers_take_a_bounded_share_of_the_descriptors() {
     const LIMIT: usize = 128;
     isolated_with_limit(LIMIT, || {
         let (listener, port) = listener("127.0.0.1:0", 1);
@@ -166,10 +166,10 @@ fn leases_take_a_bounded_share_of_the_descriptors() {
         };
         until_dedicated(&streams[..2], port);
         run(&streams);
-        // A dedicated socket closes a moment after its lease has ended.
+        // A dedicated socket closes a moment after its direct reader has ended.
         assert!(descriptors() <= before + 4 * (LIMIT / 32));
         while_busy(&streams, || {
-            eventually("the leases end", || descriptors() <= before);
+            eventually("the direct readers end", || descriptors() <= before);
         });
 
         let open = |_| fs::File::open("/dev/null").expect("a descriptor");
@@ -222,8 +222,8 @@ fn streams_of_one_endpoint_share_the_listeners_socket() {
     });
 }
 
-/// Returns a client and its peer, which both have leases and no thread.
-fn leased_pair(listener: &Listener, client: io::Result<Stream>) -> [Stream; 2] {
+/// Returns a client and its peer, which both have direct readers and no thread.
+fn direct_pair(listener: &Listener, client: io::Result<Stream>) -> [Stream; 2] {
     let (client, mut server) = (
         client.expect("a path"),
         listener.accept().expect("a client").0,
@@ -245,11 +245,11 @@ fn leased_pair(listener: &Listener, client: io::Result<Stream>) -> [Stream; 2] {
 }
 
 #[test]
-fn leased_stream_is_served_without_its_thread_and_wakes_it_for_a_shutdown() {
+fn directly_read_stream_is_served_without_its_thread_and_wakes_it_for_a_shutdown() {
     isolated(|| {
         for first in [0, 1] {
             let (listener, port) = listener("127.0.0.1:0", 1);
-            let pair = leased_pair(&listener, Stream::connect(("127.0.0.1", port)));
+            let pair = direct_pair(&listener, Stream::connect(("127.0.0.1", port)));
             let (mut ours, mut theirs) = (&pair[first], &pair[1 - first]);
             theirs.write_all(&bytes(1, 20_000)).expect("open");
             let acked = theirs.wait_delivered(Delivered::Acked, TIMEOUT);
@@ -282,7 +282,7 @@ fn dedicated_socket_reports_a_closed_port() {
             listener.local_addr().expect("bound"),
             Impairments::default(),
         );
-        let [client, mut server] = leased_pair(&listener, Stream::connect(relay.local_addr()));
+        let [client, mut server] = direct_pair(&listener, Stream::connect(relay.local_addr()));
         relay.stop();
         server.write_all(b"anyone?").expect("open");
         server.set_read_timeout(Some(TIMEOUT)).expect("valid");
@@ -352,7 +352,7 @@ fn server_that_has_dropped_its_privileges_serves_busy_streams() {
 }
 
 #[test]
-fn reader_and_writer_share_a_leased_socket_under_loss() {
+fn reader_and_writer_share_a_direct_reader_under_loss() {
     const LEN: usize = 3_000_000;
     isolated(|| {
         let impairments = Impairments {
@@ -364,7 +364,7 @@ fn reader_and_writer_share_a_leased_socket_under_loss() {
         println!("{impairments:?}");
         let (listener, port) = listener("127.0.0.1:0", 1);
         let relay = Relay::start(([127, 0, 0, 1], port).into(), impairments);
-        let pair = leased_pair(&listener, Stream::connect(relay.local_addr()));
+        let pair = direct_pair(&listener, Stream::connect(relay.local_addr()));
         thread::scope(|scope| {
             for (seed, mut stream) in (0..).zip(&pair) {
                 stream.set_read_timeout(Some(TIMEOUT)).expect("valid");
@@ -380,12 +380,12 @@ fn reader_and_writer_share_a_leased_socket_under_loss() {
 }
 
 #[test]
-fn leased_streams_continue_on_tokio() {
+fn directly_read_streams_continue_on_tokio() {
     isolated(|| {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
         let (listener, port) = listener("127.0.0.1:0", 1);
-        let pair = leased_pair(&listener, Stream::connect(("127.0.0.1", port)));
+        let pair = direct_pair(&listener, Stream::connect(("127.0.0.1", port)));
         let exchange = async {
             let convert = |stream| aqueduct::tokio::Stream::from_std(stream).expect("a runtime");
             let mut pair = pair.map(convert);

@@ -1,4 +1,4 @@
-//! The steps of an iteration that a thread runs on its stream's leased socket: wait, receive and
+//! The steps of an iteration that a thread runs on its stream's direct reader: wait, receive and
 //! flush. It needs no driver lock, and leaves timers and commands to the holder of that lock.
 //! That holder also closes the dedicated sockets.
 
@@ -23,8 +23,8 @@ const SPINS_PER_EPOLL: u32 = 8;
 /// tends to run a woken peer on the same CPU, where it could not respond otherwise.
 const SPINS_PER_YIELD: u32 = 4;
 
-/// A thread's wait on a leased socket.
-pub(crate) struct LeasedWait<'a> {
+/// A thread's wait in a direct reader.
+pub(crate) struct DirectWait<'a> {
     /// The only socket of the poll.
     pub(crate) udp: &'a Arc<Udp>,
     /// Whether the socket may have datagrams that no event will report.
@@ -36,13 +36,13 @@ pub(crate) struct LeasedWait<'a> {
 
 impl EventLoop<'_> {
     /// Waits once, and returns the number of datagrams.
-    pub(crate) fn serve_leased(&mut self, on: &mut LeasedWait<'_>) -> io::Result<usize> {
+    pub(crate) fn serve_direct(&mut self, on: &mut DirectWait<'_>) -> io::Result<usize> {
         let mut count = 0;
         if *on.has_unread {
             (count, *on.has_unread) = self.drain(on.udp, clock::now());
         }
         if count == 0 {
-            (count, *on.has_unread) = match self.wait_on_leased(on) {
+            (count, *on.has_unread) = match self.wait_directly(on) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => (0, false),
                 waited => waited?,
             };
@@ -55,7 +55,7 @@ impl EventLoop<'_> {
     }
 
     /// Busy-polls, then sleeps until an event or the limit. Returns the same as [`Self::drain`].
-    fn wait_on_leased(&mut self, on: &mut LeasedWait<'_>) -> io::Result<(usize, bool)> {
+    fn wait_directly(&mut self, on: &mut DirectWait<'_>) -> io::Result<(usize, bool)> {
         let spin_until = on.wait.spin_until().min(on.until.unwrap_or(Time::MAX));
         let (mut now, mut attempt) = (clock::now(), 0);
         // The previous wait's events have been handled, and must not end this wait.
@@ -87,7 +87,7 @@ impl EventLoop<'_> {
 
     /// Reads a connection's dedicated socket, before a timer fires that a packet could cancel.
     pub(super) fn read_dedicated_of(&mut self, conn: &SharedConnection, now: Time) {
-        let dedicated = conn.lock().leasing.dedicated();
+        let dedicated = conn.lock().direct.dedicated();
         if let Some(udp) = dedicated {
             self.drain(&udp, now);
         }

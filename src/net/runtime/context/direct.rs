@@ -1,22 +1,22 @@
-//! Counts the leases of a shard, and the threads that wait on their sockets.
+//! Counts the direct readers of a shard, and the threads that wait on their sockets.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 #[derive(Debug, Default)]
-pub(crate) struct Leases {
+pub(crate) struct DirectReaders {
     streams: AtomicU32,
     waiting: AtomicU32,
 }
 
-/// A thread that waits on a leased socket.
+/// A thread that waits in a direct reader.
 #[derive(Debug)]
 pub(crate) struct Borrower<'a> {
-    leases: &'a Leases,
+    direct_readers: &'a DirectReaders,
     /// No other such thread was waiting when this one began.
     pub(crate) is_alone: bool,
 }
 
-impl Leases {
+impl DirectReaders {
     pub(crate) fn on_begin(&self) {
         self.streams.fetch_add(1, Relaxed);
     }
@@ -31,7 +31,7 @@ impl Leases {
 
     pub(crate) fn enter(&self) -> Borrower<'_> {
         Borrower {
-            leases: self,
+            direct_readers: self,
             is_alone: self.waiting.fetch_add(1, Relaxed) == 0,
         }
     }
@@ -39,6 +39,6 @@ impl Leases {
 
 impl Drop for Borrower<'_> {
     fn drop(&mut self) {
-        self.leases.waiting.fetch_sub(1, Relaxed);
+        self.direct_readers.waiting.fetch_sub(1, Relaxed);
     }
 }

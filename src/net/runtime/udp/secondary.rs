@@ -1,4 +1,5 @@
-//! Bounds the spare sockets of failover. One paused server stalls all its clients at once, and
+//! Bounds the *secondary* sockets of failover: those on trial, and those that a trial has replaced.
+//! One paused server stalls all its clients at once, and
 //! their trials must not take the descriptors that the application needs.
 
 use std::io;
@@ -10,13 +11,13 @@ use aqueduct_proto::connection::TrialError;
 use crate::runtime::sys::process::{descriptor_limit, free_descriptors};
 use crate::runtime::sys::socket::SocketOptions;
 
-/// No spare socket takes one of the last this many descriptors.
+/// No secondary socket takes one of the last this many descriptors.
 const DESCRIPTORS_RESERVED: usize = 8;
 
-/// The number of spare sockets in the process.
+/// The number of secondary sockets in the process.
 static OPEN: AtomicUsize = AtomicUsize::new(0);
 
-/// The right to keep one spare socket open.
+/// The right to keep one secondary socket open.
 #[derive(Debug)]
 pub(crate) struct Permit {
     /// About how many descriptors were free when the permit was granted.
@@ -26,7 +27,7 @@ pub(crate) struct Permit {
 impl Permit {
     /// Returns a permit for a socket toward `peer`, if this host has a route there.
     pub(crate) fn acquire(peer: SocketAddr) -> Result<Permit, TrialError> {
-        let max = spares_max();
+        let max = secondaries_max();
         let add = |open| (open < max).then_some(open + 1);
         let added = OPEN.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         added.map_err(|_| TrialError::Busy)?;
@@ -40,7 +41,7 @@ impl Permit {
 
     /// Whether other connections may be waiting for a permit or a descriptor.
     pub(super) fn is_scarce(&self) -> bool {
-        OPEN.load(Ordering::Relaxed) > spares_max() / 2 || self.free < spares_max()
+        OPEN.load(Ordering::Relaxed) > secondaries_max() / 2 || self.free < secondaries_max()
     }
 }
 
@@ -55,7 +56,7 @@ pub(crate) fn source_toward(peer: SocketAddr) -> io::Result<IpAddr> {
     Ok(connected(peer)?.local_addr()?.ip())
 }
 
-fn spares_max() -> usize {
+fn secondaries_max() -> usize {
     (descriptor_limit() / 8).clamp(1, 1_024)
 }
 

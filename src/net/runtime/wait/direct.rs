@@ -1,4 +1,4 @@
-//! Blocks a thread on the socket that its stream has leased.
+//! Blocks a thread on its stream's socket, with the stream's direct reader.
 
 use std::cell::Cell;
 use std::io;
@@ -9,14 +9,14 @@ use aqueduct_proto::wire::Transport;
 
 use crate::runtime::busy_poll;
 use crate::runtime::connection::ConnectionState;
-use crate::runtime::connection::lease::{Borrowed, Lease};
-use crate::runtime::context::leases::Borrower;
+use crate::runtime::connection::direct::{Borrowed, DirectReader};
+use crate::runtime::context::direct::Borrower;
 use crate::runtime::context::mailbox::Command;
-use crate::runtime::event_loop::{EventLoop, LeasedWait};
+use crate::runtime::event_loop::{DirectWait, EventLoop};
 use crate::runtime::reader::Wait;
 use crate::runtime::shard::connection_ref::ConnectionRef;
 use crate::runtime::shard::loop_state::Work;
-use crate::runtime::sys::leasing::Permit;
+use crate::runtime::sys::direct::Permit;
 use crate::runtime::sys::{MutexGuard, clock};
 
 thread_local! {
@@ -34,15 +34,15 @@ pub(super) struct Borrowing<'c> {
 }
 
 impl<'c> Borrowing<'c> {
-    /// Returns `None` if the stream has no lease, or if another thread holds its socket.
+    /// Returns `None` if the stream has no direct reader, or if another thread holds its socket.
     pub(super) fn begin(
         conn: &'c ConnectionRef,
         state: &mut ConnectionState,
         busy_poll: BusyPoll,
     ) -> Option<Self> {
         let borrowed = conn.borrow_socket(state)?;
-        let leases = &conn.shard.context.leases;
-        let borrower = leases.enter();
+        let direct_readers = &conn.shard.context.direct_readers;
+        let borrower = direct_readers.enter();
         let mode = match busy_poll::mode(busy_poll) {
             // The other waiting threads need the CPU.
             BusyPoll::Adaptive if !borrower.is_alone => BusyPoll::Off,
@@ -50,7 +50,9 @@ impl<'c> Borrowing<'c> {
         };
         Some(Borrowing {
             conn,
-            wait: borrowed.waits.begin(mode, clock::now(), leases.count()),
+            wait: borrowed
+                .waits
+                .begin(mode, clock::now(), direct_readers.count()),
             borrowed,
             _borrower: borrower,
         })
@@ -75,7 +77,7 @@ impl<'c> Borrowing<'c> {
             has_unread,
             ..
         } = &mut *self.borrowed;
-        let mut wait = LeasedWait {
+        let mut wait = DirectWait {
             udp,
             has_unread,
             until,
@@ -84,13 +86,13 @@ impl<'c> Borrowing<'c> {
         };
         let mut work = WORK.try_with(Cell::take).ok().flatten().unwrap_or_default();
         let received =
-            EventLoop::with(shard, reader, &mut work).guard(|it| it.serve_leased(&mut wait));
+            EventLoop::with(shard, reader, &mut work).guard(|it| it.serve_direct(&mut wait));
         _ = WORK.try_with(|it| it.set(received.and(Some(work))));
         let mut state = self.conn.lock();
         match received {
-            Some(datagrams) => self.conn.on_leased_wait(&mut state, datagrams),
+            Some(datagrams) => self.conn.on_direct_wait(&mut state, datagrams),
             None => {
-                self.conn.end_lease(&mut state);
+                self.conn.end_direct_reader(&mut state);
                 shard.context.mailbox.send(Command::Stop);
             }
         }
@@ -106,16 +108,19 @@ impl<'c> Borrowing<'c> {
 }
 
 impl ConnectionRef {
-    /// Gives the stream a lease. If that fails, its threads go on waiting for the event loop.
+    /// Gives the stream a direct reader. If that fails, its threads go on waiting for the event
+    /// loop.
     #[cold]
-    pub(super) fn try_lease(&self) {
-        match self.new_lease() {
-            Ok(lease) => self.begin_lease(lease),
-            Err(error) => aqueduct_proto::log!(TRACE, %error, "a stream cannot lease a socket"),
+    pub(super) fn try_direct_reader(&self) {
+        match self.new_direct_reader() {
+            Ok(reader) => self.begin_direct_reader(reader),
+            Err(error) => {
+                aqueduct_proto::log!(TRACE, %error, "a stream cannot have a direct reader")
+            }
         }
     }
 
-    fn new_lease(&self) -> io::Result<Lease> {
+    fn new_direct_reader(&self) -> io::Result<DirectReader> {
         let (transport, remote) = self.inspect(|state| {
             let connection = state.connection();
             (connection.transport(), connection.current_remote())
@@ -128,6 +133,7 @@ impl ConnectionRef {
             own if own.single => own.clone(),
             _ => self.shard.open_dedicated(self, remote)?,
         };
-        Lease::new(permit, udp.clone()).inspect_err(|_| self.shard.context.close_if_dedicated(&udp))
+        DirectReader::new(permit, udp.clone())
+            .inspect_err(|_| self.shard.context.close_if_dedicated(&udp))
     }
 }
