@@ -98,6 +98,22 @@ fn is_open_to_others(at: SocketAddr) -> bool {
     socket.bind(&at.into()).is_ok()
 }
 
+/// Whether any socket without `SO_REUSEPORT` keeps others from its port. On Linux 6.1, only the first
+/// that the kernel finds does.
+pub(crate) fn bind_checks_every_socket() -> bool {
+    let open = || Socket::new(Domain::IPV4, Type::DGRAM, None).expect("a descriptor");
+    let (oldest, newest) = (open(), open());
+    let any = SocketAddr::from(([0; 4], 0));
+    oldest.bind(&any.into()).expect("a free port");
+    let at = oldest.local_addr().expect("bound");
+    for socket in [&oldest, &newest] {
+        socket.set_reuse_port(true).expect("supported");
+    }
+    newest.bind(&at).expect("a shared port");
+    oldest.set_reuse_port(false).expect("supported");
+    !is_open_to_others(at.as_socket().expect("IPv4"))
+}
+
 #[test]
 fn only_busy_streams_have_dedicated_sockets() {
     isolated(|| {
@@ -117,7 +133,9 @@ fn only_busy_streams_have_dedicated_sockets() {
             );
 
             until_dedicated(&streams, port);
-            assert!(!is_open_to_others((ip, port).into()), "{at}");
+            if shards == 1 || bind_checks_every_socket() {
+                assert!(!is_open_to_others((ip, port).into()), "{at}");
+            }
             let quiet = while_busy(&streams, connect);
             requests(&quiet, 1);
             eventually("idle streams lose theirs", || dedicated(port).is_empty());

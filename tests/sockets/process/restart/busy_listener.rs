@@ -8,7 +8,7 @@ use aqueduct_testkit::wait::{assert_bytes, bytes, eventually};
 
 use super::server::Key;
 use super::{Hosts, V4, V6, assert_echo, served_by, under_load, with_hosts};
-use crate::direct_readers::{dedicated, while_busy};
+use crate::direct_readers::{bind_checks_every_socket, dedicated, while_busy};
 
 /// One shard with Linux's usual buffer.
 const USUAL: &str = "1x212992";
@@ -132,7 +132,7 @@ fn listener_that_may_not_bind_again_keeps_one_exclusive_socket() {
 }
 
 /// Another program with `SO_REUSEPORT` could otherwise get the port by accident, or take the packets
-/// to one address.
+/// to one address. An older kernel cannot prevent the latter.
 #[test]
 fn several_sockets_keep_the_port_through_restarts() {
     with_hosts(|hosts| {
@@ -147,7 +147,8 @@ fn several_sockets_keep_the_port_through_restarts() {
             for (tag, api) in (1..).zip(["2", "1x32768", "4"]) {
                 let mut server = hosts.listening(api, at, tag, key);
                 streams.extend(connect(40, to, tag, key));
-                for address in [to, &format!("{any}:0")] {
+                let one_address = bind_checks_every_socket().then_some(to);
+                for address in [&format!("{any}:0")].into_iter().chain(one_address) {
                     let outcome = other.ask(&format!("share {address}"));
                     assert_eq!(outcome, "AddrInUse", "{address} beside {api}");
                 }
