@@ -148,10 +148,10 @@ fn only_busy_streams_have_dedicated_sockets() {
     });
 }
 
-/// Both ends of a stream are in this process, so each connection needs two direct readers.
+/// The limit allows eight, and each connection needs two, because both ends are in this process.
 #[test]
 fn direct_readers_exist_only_while_every_busy_stream_can_have_one() {
-    isolated(|| {
+    isolated_with_limit(256, || {
         let (listener, port) = listener("127.0.0.1:0", 1);
         let connect = |_| served(&listener, Stream::connect(("127.0.0.1", port)));
         let (few, more) = ([0; 4].map(connect), [0; 4].map(connect));

@@ -57,11 +57,16 @@ impl Timers {
         self.deadlines.pop_due(now)
     }
 
+    /// Returns the next deadline of a connection or of housekeeping.
+    pub(crate) fn earliest(&self) -> Option<Time> {
+        let deadlines = [self.deadlines.earliest(), self.housekeeping];
+        deadlines.into_iter().flatten().min()
+    }
+
     /// Records that the loop is about to sleep, and arms the timer for its next deadline. If that
     /// fails, returns the timeout that the poll must use instead.
     pub(crate) fn sleep(&mut self, now: Time) -> Option<Duration> {
-        let deadlines = [self.deadlines.earliest(), self.housekeeping];
-        let until = deadlines.into_iter().flatten().min().unwrap_or(Time::MAX);
+        let until = self.earliest().unwrap_or(Time::MAX);
         self.asleep_until = until;
         (until != Time::MAX && !self.timer.set(now, until)).then(|| until - now)
     }
@@ -77,7 +82,7 @@ impl Timers {
 
     /// Returns false if neither a connection's deadline nor housekeeping is due.
     pub(crate) fn is_any_due(&self, now: Time) -> bool {
-        self.is_housekeeping_due(now) || self.deadlines.earliest().is_some_and(|at| at <= now)
+        self.earliest().is_some_and(|at| at <= now)
     }
 
     /// Shortens the loop's sleep to end by `at`. Returns true if that requires waking it.

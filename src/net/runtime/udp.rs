@@ -33,7 +33,7 @@ use self::drops::Drops;
 use self::failover::Alternatives;
 use self::reserve::Reserve;
 use self::retry_queue::RetryQueue;
-pub(crate) use self::send::{Sent, Unsent};
+pub(crate) use self::send::Sent;
 use self::send_queue::SendQueue;
 use super::sys::direct::mute;
 use super::sys::socket::{IcmpReport, Receiver, RecvBatch, Remaining, Socket, SocketOptions};

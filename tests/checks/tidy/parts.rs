@@ -25,7 +25,7 @@ const HOLDERS: &[(&str, &str, &str)] = &[
     (
         "EventLoop",
         "src/net/runtime/event_loop",
-        "behind errors failover flush forwarded handshakes leased links wait",
+        "behind direct errors failover flush forwarded handshakes links wait",
     ),
     ("EventLoop", "src/net/runtime/shard/loop_state", ""),
     ("EventLoop", "src/net/runtime/reader", ""),

@@ -62,7 +62,7 @@ impl EventLoop<'_> {
         self.poller.clear();
         while self.poller.events().is_empty() {
             if now >= spin_until {
-                on.wait.slept = true;
+                on.wait.on_sleep();
                 self.poller.poll(on.until.map(|until| until - now))?;
                 break;
             }

@@ -35,12 +35,16 @@ pub(crate) struct Wait {
     /// save.
     sharers: u32,
     /// Whether busy polling has ended without a datagram.
-    pub(crate) slept: bool,
+    slept: bool,
 }
 
 impl Wait {
     pub(crate) fn spin_until(self) -> Time {
         self.began + self.budget
+    }
+
+    pub(crate) fn on_sleep(&mut self) {
+        self.slept = true;
     }
 }
 

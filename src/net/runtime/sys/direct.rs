@@ -22,9 +22,9 @@ pub(crate) const CAN_READ_DIRECTLY: bool = cfg!(any(
     all(target_os = "linux", not(feature = "_portable"))
 ));
 
-/// The most direct readers of a process. With more busy streams, the event loop is as fast, because
-/// it finds several datagrams in each iteration.
-const READERS_MAX: usize = 8;
+/// The most direct readers of a process. With more busy streams, the event loop finds several
+/// datagrams in each iteration, and so needs fewer wakeups for each.
+const READERS_MAX: usize = 64;
 /// A process has at most one direct reader for this many descriptors of its limit.
 const DESCRIPTORS_PER_READER: usize = 32;
 

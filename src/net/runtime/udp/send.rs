@@ -164,7 +164,12 @@ impl<W> UdpIo<W> {
 
     /// Sends, and retries once if the error may have been an ICMP report about an earlier packet.
     #[inline(always)]
-    fn send_once(&self, via: Via<'_>, bytes: &[u8], segment: usize) -> Result<(), SendFailure> {
+    pub(super) fn send_once(
+        &self,
+        via: Via<'_>,
+        bytes: &[u8],
+        segment: usize,
+    ) -> Result<(), SendFailure> {
         let socket = self.read_socket();
         let Some(socket) = socket.as_ref() else {
             return Err(SendFailure::Lost);

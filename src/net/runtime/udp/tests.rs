@@ -1,10 +1,11 @@
 use std::time::Duration;
 
-use aqueduct_proto::wire::Transmit;
+use aqueduct_proto::wire::{Batch, Transmit};
 use mio::Poll;
 
 use super::offload::{OFFLOAD_PATHS_MAX, OFFLOAD_PAUSE};
 use super::*;
+use crate::runtime::sys::socket::SendFailure;
 
 /// The socket under test, and a plain socket that it sends to.
 struct Rig {

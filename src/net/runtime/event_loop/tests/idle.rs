@@ -5,7 +5,7 @@ use super::*;
 impl Rig {
     /// Fires the client's deadlines until none is left.
     fn run_all_timers(&mut self) {
-        while let Some(due) = { self.client.shard.context.timers().sleep() } {
+        while let Some(due) = { self.client.shard.context.timers().earliest() } {
             self.client.event_loop().finish(due);
         }
     }
@@ -42,7 +42,7 @@ fn idle_connection_releases_memory_again_after_keepalive() {
     for _ in 0..4 {
         let before = sent(&rig);
         while sent(&rig) == before {
-            let due = { rig.client.shard.context.timers().sleep() };
+            let due = { rig.client.shard.context.timers().earliest() };
             rig.client
                 .event_loop()
                 .finish(due.expect("a probe is scheduled"));
