@@ -13,7 +13,7 @@
 //! `AQUEDUCT_MODEL=3000 cargo test --test interleavings` sets the runs per scenario, and
 //! `AQUEDUCT_SEED` replays a failure.
 //!
-//! If a single wakeup is removed from the mailbox, waiters, accept queue or timers, a
+//! If a single wakeup is removed from the driver lock, mailbox, waiters, accept queue or timers, a
 //! scenario usually fails within 100 runs. The rarest known case needs 8,000 runs. The model cannot
 //! detect a missing wakeup if a second wakeup has the same effect.
 
@@ -287,6 +287,33 @@ fn acceptor_is_served_during_and_after_a_download() {
             server.join();
         });
     }
+}
+
+/// One client writes while the loops busy-poll, and the other when they have just gone to sleep.
+#[test]
+fn threads_are_served_during_and_after_the_loops_busy_polling() {
+    explore_without_loss(|| {
+        let config = with(BusyPoll::Always);
+        let (listener, address) = listener(&config);
+        let server = spawn(move || {
+            let echoes = [(); 2].map(|()| {
+                let (mut stream, _) = listener.accept().expect("accept");
+                spawn(move || echo(&mut stream))
+            });
+            echoes.into_iter().for_each(|echo| echo.join());
+        });
+        let clients = [0, 70].map(|pause| {
+            let config = config.clone();
+            spawn(move || {
+                let mut client = Stream::connect_with(address, &config).expect("connect");
+                sleep(Duration::from_micros(pause));
+                client.write_all(b"ping").expect("open");
+                receive(&mut client, b"ping");
+            })
+        });
+        clients.into_iter().for_each(|client| client.join());
+        server.join();
+    });
 }
 
 #[test]

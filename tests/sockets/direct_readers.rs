@@ -98,8 +98,8 @@ fn is_open_to_others(at: SocketAddr) -> bool {
     socket.bind(&at.into()).is_ok()
 }
 
-/// Whether any socket without `SO_REUSEPORT` keeps others from its port. On Linux 6.1, only the first
-/// that the kernel finds does.
+/// Whether any socket without `SO_REUSEPORT` keeps others from its port. On Linux 6.1, only the
+/// first that the kernel finds does.
 pub(crate) fn bind_checks_every_socket() -> bool {
     let open = || Socket::new(Domain::IPV4, Type::DGRAM, None).expect("a descriptor");
     let (oldest, newest) = (open(), open());

@@ -39,7 +39,7 @@ const PAUSE_MIN: u32 = 64;
 /// costs a thousandth of what polling in all those waits would.
 const PAUSE_MAX: u32 = 4_096;
 
-/// The busy-polling history of a stream.
+/// The busy-polling history of a background thread or a direct reader.
 #[derive(Clone, Debug)]
 pub(crate) struct Spin {
     /// The moving average duration of the waits that ended within [`BUDGET_MAX`]. A new sample has

@@ -29,7 +29,7 @@ use super::connection::{SharedConnection, Udp};
 use super::context::WAKER;
 use super::context::mailbox::Command;
 use super::context::route_watch::ROUTE_WATCH;
-use super::reader::{Inbound, Poller, Reader, datagram_count};
+use super::reader::{Inbound, Poller, Reader, Waits, datagram_count};
 use super::shard::loop_state::{LoopState, Pending, Postponed, ReadySockets, Work};
 use super::shard::{Shard, ShardState};
 use super::sys::clock;
@@ -53,10 +53,10 @@ pub(crate) enum Flow {
 }
 
 /// What an iteration does if it has no work left from the last one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Idle {
-    /// It sleeps until an event or a deadline.
-    Sleep,
+#[derive(Debug)]
+pub(crate) enum Idle<'w> {
+    /// It busy-polls as this history suggests, and then sleeps until an event or a deadline.
+    Sleep(&'w mut Waits),
     /// It only collects the pending events, because a reactor does the waiting.
     #[cfg(any(test, all(feature = "tokio", target_os = "linux")))]
     Poll,
@@ -118,7 +118,7 @@ impl<'a> EventLoop<'a> {
     ///
     /// The clock is read after the wait, after each received batch, and before firing a timer that
     /// a packet from the peer could cancel.
-    pub(crate) fn iterate(&mut self, idle: Idle) -> Flow {
+    pub(crate) fn iterate(&mut self, idle: Idle<'_>) -> Flow {
         self.guard(|it| it.try_iterate(idle)).unwrap_or(Flow::Stop)
     }
 
@@ -136,7 +136,7 @@ impl<'a> EventLoop<'a> {
         None
     }
 
-    fn try_iterate(&mut self, idle: Idle) -> io::Result<Flow> {
+    fn try_iterate(&mut self, idle: Idle<'_>) -> io::Result<Flow> {
         if self.ready.skip_poll() {
             let now = clock::now();
             if self.receive(now) > 0 {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::event_loop::{EventLoop, Flow, Idle};
+use super::reader::Waits;
 use super::shard::Shard;
 pub(crate) use super::sys::spawn;
 #[cfg(feature = "tokio")]
@@ -27,7 +28,8 @@ fn run(shard: Arc<Shard>) {
     let _guard = EndOnDrop(shard.clone());
     if let Some(mut loop_state) = shard.driver_lock.take_for_thread() {
         let mut event_loop = EventLoop::new(&shard, &mut loop_state);
-        while event_loop.iterate(Idle::Sleep) == Flow::Continue {}
+        let mut waits = Waits::new();
+        while event_loop.iterate(Idle::Sleep(&mut waits)) == Flow::Continue {}
     }
 }
 

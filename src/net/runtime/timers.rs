@@ -5,6 +5,7 @@ mod deadlines;
 use std::io;
 use std::time::Duration;
 
+use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
 
@@ -12,6 +13,10 @@ use self::deadlines::Deadlines;
 use super::sys::{Registry, TimerFd, clock};
 
 pub(super) use deadlines::slot_index;
+
+/// For how long after a call has blocked the background thread may busy-poll between its events. It
+/// spans a secure handshake. A shard whose streams are all async or read directly thus never does.
+const BUSY_POLL_FOR: Duration = Duration::from_millis(10);
 
 /// A shard's deadlines, and the time at which its event loop will wake.
 #[derive(Debug)]
@@ -22,6 +27,8 @@ pub(crate) struct Timers {
     /// The end of the loop's current sleep, or `Time::ZERO` while it is awake.
     asleep_until: Time,
     timer: TimerFd,
+    /// The mode of the last call that has blocked on the loop, and until when it applies.
+    busy_poll: (BusyPoll, Time),
 }
 
 impl Timers {
@@ -31,6 +38,7 @@ impl Timers {
             housekeeping: None,
             asleep_until: Time::ZERO,
             timer: TimerFd::new(registry)?,
+            busy_poll: (BusyPoll::Off, Time::ZERO),
         })
     }
 
@@ -55,6 +63,19 @@ impl Timers {
     /// Removes and returns the next connection whose deadline has expired.
     pub(crate) fn pop_due(&mut self, now: Time) -> Option<Handle> {
         self.deadlines.pop_due(now)
+    }
+
+    /// Returns how the background thread busy-polls before it sleeps.
+    pub(crate) fn busy_poll(&self, now: Time) -> BusyPoll {
+        match self.busy_poll {
+            (mode, until) if now < until => mode,
+            _ => BusyPoll::Off,
+        }
+    }
+
+    /// Records that a thread waits for the loop, in a call with this mode.
+    pub(crate) fn on_blocked(&mut self, mode: BusyPoll, now: Time) {
+        self.busy_poll = (mode, now + BUSY_POLL_FOR);
     }
 
     /// Returns the next deadline of a connection or of housekeeping.
@@ -101,6 +122,18 @@ mod tests {
     use mio::{Events, Poll};
 
     use super::*;
+
+    #[test]
+    fn loop_busy_polls_only_shortly_after_a_call_has_blocked() {
+        let mut timers = Timers::new(Poll::new().unwrap().registry()).unwrap();
+        let now = Time::from_millis(1);
+        assert_eq!(timers.busy_poll(now), BusyPoll::Off);
+        for mode in [BusyPoll::Adaptive, BusyPoll::Off] {
+            timers.on_blocked(mode, now);
+            assert_eq!(timers.busy_poll(now + BUSY_POLL_FOR / 2), mode);
+            assert_eq!(timers.busy_poll(now + BUSY_POLL_FOR), BusyPoll::Off);
+        }
+    }
 
     #[test]
     fn setting_distant_deadline_does_not_cancel_expired_timer_event() {

@@ -9,18 +9,16 @@ use std::time::Duration;
 use aqueduct_proto::time::Time;
 
 use super::{DATAGRAMS_PER_ITERATION, EventLoop};
-use crate::runtime::busy_poll::contention::Contention;
 use crate::runtime::connection::{SharedConnection, Udp};
 use crate::runtime::context::WAKER;
 use crate::runtime::context::mailbox::Command;
-use crate::runtime::reader::Wait;
+use crate::runtime::reader::{Wait, Waits};
 use crate::runtime::sys::socket::Remaining;
-use crate::runtime::sys::{Token, clock, yield_now};
+use crate::runtime::sys::{Token, clock};
 
 /// While busy-polling, one poll in this many checks for a wakeup. The others read the socket.
 const SPINS_PER_EPOLL: u32 = 8;
-/// The thread yields its CPU before the first poll, and then before one in this many. The scheduler
-/// tends to run a woken peer on the same CPU, where it could not respond otherwise.
+/// It yields its CPU before one poll in this many.
 const SPINS_PER_YIELD: u32 = 4;
 
 /// A thread's wait in a direct reader.
@@ -31,7 +29,7 @@ pub(crate) struct DirectWait<'a> {
     pub(crate) has_unread: &'a mut bool,
     pub(crate) until: Option<Time>,
     pub(crate) wait: &'a mut Wait,
-    pub(crate) contention: &'a mut Contention,
+    pub(crate) waits: &'a mut Waits,
 }
 
 impl EventLoop<'_> {
@@ -57,7 +55,7 @@ impl EventLoop<'_> {
     /// Busy-polls, then sleeps until an event or the limit. Returns the same as [`Self::drain`].
     fn wait_directly(&mut self, on: &mut DirectWait<'_>) -> io::Result<(usize, bool)> {
         let spin_until = on.wait.spin_until().min(on.until.unwrap_or(Time::MAX));
-        let (mut now, mut attempt) = (clock::now(), 0);
+        let mut now = clock::now();
         // The previous wait's events have been handled, and must not end this wait.
         self.poller.clear();
         while self.poller.events().is_empty() {
@@ -66,12 +64,8 @@ impl EventLoop<'_> {
                 self.poller.poll(on.until.map(|until| until - now))?;
                 break;
             }
-            attempt += 1;
-            if attempt % SPINS_PER_YIELD == 1 && on.contention.is_over(now) {
-                yield_now();
-            }
-            let before = std::mem::replace(&mut now, clock::now());
-            on.contention.on_polls(before, now);
+            let attempt;
+            (now, attempt) = on.waits.before_poll(on.wait, SPINS_PER_YIELD);
             if attempt % SPINS_PER_EPOLL == 0 {
                 self.poller.poll(Some(Duration::ZERO))?;
             } else if let received @ (1.., _) = self.drain(on.udp, now) {

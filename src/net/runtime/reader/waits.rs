@@ -1,4 +1,4 @@
-//! [`Waits`]: how the last waits in a direct reader went, which predicts the next.
+//! [`Waits`]: how the last waits of a thread went, which predicts the next.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use aqueduct_proto::time::Time;
 
 use crate::runtime::busy_poll::Spin;
 use crate::runtime::busy_poll::contention::Contention;
+use crate::runtime::sys::{clock, yield_now};
 
 /// How long a socket is kept for a thread that is expected to block again at once. The stream's
 /// ACKs may be late by that much. The event loop would compete with the reader of a bulk transfer.
@@ -36,6 +37,8 @@ pub(crate) struct Wait {
     sharers: u32,
     /// Whether busy polling has ended without a datagram.
     slept: bool,
+    polls: u32,
+    polled_at: Time,
 }
 
 impl Wait {
@@ -65,6 +68,8 @@ impl Waits {
             budget,
             sharers,
             slept: false,
+            polls: 0,
+            polled_at: began,
         }
     }
 
@@ -84,7 +89,28 @@ impl Waits {
         self.brief >= HOT_STREAK
     }
 
-    pub(crate) fn contention(&mut self) -> &mut Contention {
-        &mut self.contention
+    /// Records the end of a wait's busy polling, for a thread that does not time its sleep.
+    pub(crate) fn end_spin(&mut self, wait: Wait) {
+        let waited = match wait.slept {
+            true => Duration::MAX,
+            false => wait.polled_at - wait.began,
+        };
+        self.spin.on_wait(wait.budget, waited, wait.slept);
+    }
+
+    /// Call this before each poll of a wait. Returns the time, and the number of polls so far.
+    ///
+    /// It yields the CPU before the first poll, and then before one in `polls_per_yield`. The
+    /// scheduler tends to run a woken peer on the same CPU, where it could not respond otherwise.
+    pub(crate) fn before_poll(&mut self, wait: &mut Wait, polls_per_yield: u32) -> (Time, u32) {
+        let yields = wait.polls.is_multiple_of(polls_per_yield);
+        wait.polls += 1;
+        if yields && self.contention.is_over(wait.polled_at) {
+            yield_now();
+        }
+        let now = clock::now();
+        let before = std::mem::replace(&mut wait.polled_at, now);
+        self.contention.on_polls(before, now);
+        (now, wait.polls)
     }
 }

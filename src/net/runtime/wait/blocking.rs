@@ -7,6 +7,7 @@ use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::connection::Connection;
 
 use super::direct::Borrowing;
+use crate::runtime::busy_poll;
 use crate::runtime::connection::{ConnectionState, Options, Side};
 use crate::runtime::shard::Backlog;
 use crate::runtime::shard::connection_ref::{ConnectionRef, OwnedConnection};
@@ -25,10 +26,10 @@ fn is_streaming(side: Side, connection: &Connection) -> bool {
 }
 
 fn busy_poll(connection: &Connection) -> BusyPoll {
-    match connection.config().busy_poll() {
+    busy_poll::mode(match connection.config().busy_poll() {
         BusyPoll::Adaptive if connection.is_peer_overloaded() => BusyPoll::Off,
         mode => mode,
-    }
+    })
 }
 
 impl ConnectionRef {
@@ -77,6 +78,10 @@ impl ConnectionRef {
                 }
                 let busy_poll = busy_poll(state.connection());
                 borrowing = Borrowing::begin(self, &mut state, busy_poll);
+                if borrowing.is_none() {
+                    let now = clock::now();
+                    self.shard.context.timers().on_blocked(busy_poll, now);
+                }
             }
             // The direct reader may have ended during the last wait.
             borrowing.take_if(|_| !state.direct.is_held_here());

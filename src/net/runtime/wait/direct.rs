@@ -7,7 +7,6 @@ use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Transport;
 
-use crate::runtime::busy_poll;
 use crate::runtime::connection::ConnectionState;
 use crate::runtime::connection::direct::{Borrowed, DirectReader};
 use crate::runtime::context::direct::Borrower;
@@ -43,7 +42,7 @@ impl<'c> Borrowing<'c> {
         let borrowed = conn.borrow_socket(state)?;
         let direct_readers = &conn.shard.context.direct_readers;
         let borrower = direct_readers.enter();
-        let mode = match busy_poll::mode(busy_poll) {
+        let mode = match busy_poll {
             // The other waiting threads need the CPU.
             BusyPoll::Adaptive if !borrower.is_alone => BusyPoll::Off,
             mode => mode,
@@ -82,7 +81,7 @@ impl<'c> Borrowing<'c> {
             has_unread,
             until,
             wait: &mut self.wait,
-            contention: waits.contention(),
+            waits,
         };
         let mut work = WORK.try_with(Cell::take).ok().flatten().unwrap_or_default();
         let received =

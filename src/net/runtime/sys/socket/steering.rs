@@ -74,15 +74,15 @@ pub(super) fn steer(socket: &UdpSocket, shards: usize, count: usize) -> io::Resu
 }
 
 /// Clears `SO_REUSEPORT` on one socket of a group, which is given in bind order. Another program
-/// that sets the option then cannot get the port by binding port 0. It may still be able to bind the
-/// same address, but no packet is steered to it.
+/// that sets the option then cannot get the port by binding port 0. It may still be able to bind
+/// the same address, but no packet is steered to it.
 ///
 /// The kernel steers a packet only if the first socket that it finds has the option. That is the
 /// newest one for IPv4, and the oldest one for IPv6, so those keep it.
 ///
-/// An explicit `bind` checks only that same socket on older kernels, such as Linux 6.1. A program of
-/// the same user can there bind one address of a wildcard group, and gets the packets to it. No choice
-/// of options both prevents that and keeps the steering.
+/// An explicit `bind` checks only that same socket on older kernels, such as Linux 6.1. A program
+/// of the same user can there bind one address of a wildcard group, and gets the packets to it. No
+/// choice of options both prevents that and keeps the steering.
 pub(super) fn reserve_port(group: &[Arc<UdpSocket>]) -> io::Result<()> {
     let [oldest, second, ..] = group else {
         let clear = |it: &Arc<UdpSocket>| SockRef::from(&**it).set_reuse_port(false);
