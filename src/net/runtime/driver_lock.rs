@@ -129,7 +129,7 @@ mod tests {
     fn held_by_task() -> (DriverLock<u8>, Box<u8>) {
         let lock = DriverLock::new(7);
         lock.begin_task();
-        let state = lock.take_for_task().unwrap();
+        let state = lock.take_for_task().expect("it is free");
         (lock, state)
     }
 

@@ -138,6 +138,7 @@ impl Mailbox {
 
     /// Wakes the loop even if a wakeup is pending. The driver task may have consumed the pending
     /// wakeup's event, failed to take the driver lock, and gone back to waiting.
+    #[cfg(any(test, all(feature = "tokio", target_os = "linux")))]
     pub(crate) fn force_wake(&self) {
         self.woken.store(true, Ordering::Release);
         self.signal();
