@@ -5,9 +5,9 @@
 //! lock, which is free between polls of the driver task. A call that cannot wait for data may
 //! then run the loop itself ([`poll_now`]).
 //!
-//! Invariant: a stand-in that releases the driver lock wakes the driver task through
-//! the mailbox if there is something left to do. That is the case if the driver task missed an
-//! event while the lock was held, or if work or deadlines remain.
+//! Invariant: a stand-in that releases the driver lock wakes the driver task through the mailbox if
+//! there is something left to do. That is the case if the driver task missed an event while the lock
+//! was held, or if work or deadlines remain.
 //!
 //! While the runtime is blocked or parked, the [`rescue`](super::rescue) thread runs the loop.
 //! When the runtime shuts down, dropping the task starts a background thread for the remaining

@@ -51,7 +51,7 @@ impl Registration {
         })
     }
 
-    /// Stops notifications until the next [`Registration::poll_event`].
+    /// Stops notifications until the next [`Registration::poll_loop_event`].
     pub(super) fn mute(&mut self) {
         // If this fails, the only cost is needless wakeups.
         self.is_muted = self.is_muted || self.set_interest(EpollFlags::empty()).is_ok();
