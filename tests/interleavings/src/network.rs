@@ -24,6 +24,8 @@ struct InboxState {
     datagrams: VecDeque<(SocketAddr, Vec<u8>)>,
     /// The polls that report the socket's datagrams.
     watchers: Vec<(Registry, Token)>,
+    /// The socket was dedicated, and gets no more datagrams.
+    is_disconnected: bool,
 }
 
 impl Inbox {
@@ -31,14 +33,20 @@ impl Inbox {
         held(self.0.lock())
     }
 
-    fn push(&self, from: SocketAddr, datagram: &[u8]) {
+    /// Returns false if the socket has been disconnected since the sender looked it up. Linux could
+    /// lose such a datagram, which the scenarios would take for a lost wakeup.
+    fn push(&self, from: SocketAddr, datagram: &[u8]) -> bool {
         let mut inbox = self.lock();
+        if inbox.is_disconnected {
+            return false;
+        }
         inbox.datagrams.push_back((from, datagram.to_vec()));
         let watchers = inbox.watchers.clone();
         drop(inbox);
         for (registry, token) in watchers {
             registry.push_event(token, Interest::READABLE);
         }
+        true
     }
 }
 
@@ -109,6 +117,7 @@ impl Socket {
     /// Leaves the peer's further datagrams to the other socket.
     pub(crate) fn end_dedication(&self) -> io::Result<()> {
         (world().dedicated).retain(|_, it| !Arc::ptr_eq(it, &self.inbox));
+        self.inbox.lock().is_disconnected = true;
         Ok(())
     }
 
@@ -192,12 +201,10 @@ impl Socket {
             });
         }
         let dedicated = world.dedicated.get(&(to, self.address));
-        let inbox = dedicated.or(world.inboxes.get(&to)).cloned();
+        let inboxes = [dedicated, world.inboxes.get(&to)].map(Option::<&_>::cloned);
         drop(world);
-        if let Some(inbox) = inbox {
-            for datagram in bytes.chunks(segment.max(1)) {
-                inbox.push(self.address, datagram);
-            }
+        for datagram in bytes.chunks(segment.max(1)) {
+            _ = (inboxes.iter().flatten()).any(|it| it.push(self.address, datagram));
         }
         Ok(())
     }
