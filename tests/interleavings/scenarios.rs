@@ -8,7 +8,7 @@
 //!   loss must end within [`SOON`]. A timer that hides a missing wakeup therefore fails the run.
 //! * No leak: all connections, sockets and threads are gone at the end.
 //!
-//! A stream with its own socket leases it at its second wait, so most scenarios also cover leases.
+//! A stream gets a direct reader at its second wait, so most scenarios also cover those.
 //!
 //! `AQUEDUCT_MODEL=3000 cargo test --test interleavings` sets the runs per scenario, and
 //! `AQUEDUCT_SEED` replays a failure.
@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aqueduct_interleavings::model::{
-    SOON, blocked, elapsed, explore, finish, lose, refuse, sleep, spawn,
+    SOON, blocked, dedicated, elapsed, explore, finish, lose, refuse, sleep, spawn,
 };
 use aqueduct_interleavings::{Delivered, Endpoint, Listener, Stream};
 use aqueduct_proto::config::{BusyPoll, Config};
@@ -61,7 +61,7 @@ fn explore_unbounded(scenario: impl Fn() + Send + Sync + Clone + 'static) {
     );
 }
 
-/// Runs `exchange`, which must not wait for any timer, not even the background thread's tick.
+/// Runs `exchange`, which must not wait for any timer.
 fn without_timers(exchange: impl FnOnce()) {
     let before = blocked();
     exchange();
@@ -162,8 +162,6 @@ fn handshakes_complete_promptly_when_no_thread_is_waiting() {
         let (listener, address) = listener(&config);
         without_timers(|| {
             for _ in 0..2 {
-                // `accept` may drive the listener's event loop on this thread. After it returns,
-                // the loop must keep running to answer the next connect.
                 let mut client = Stream::connect_with(address, &config).expect("connect");
                 client.write_all(b"x").expect("open");
                 receive(&mut listener.accept().expect("accept").0, b"x");
@@ -247,7 +245,7 @@ fn blocked_acceptor_does_not_starve_a_reader() {
     });
 }
 
-/// The download's thread may drive the event loop, and leaves it between its waits.
+/// The download's thread gets a direct reader, and the event loop serves the acceptor.
 #[test]
 fn acceptor_is_served_during_and_after_a_download() {
     const LEN: usize = 400_000;
@@ -291,23 +289,31 @@ fn acceptor_is_served_during_and_after_a_download() {
     }
 }
 
-/// The connection comes just before, at and after the moment at which the acceptor leaves.
+/// One client writes while the loops busy-poll, and the other when they have just gone to sleep.
 #[test]
-fn acceptor_is_served_after_it_has_left_the_event_loop() {
-    for pause in [49_980, 50_000, 60_000].map(Duration::from_micros) {
-        explore_unbounded(move || {
-            let config = with(BusyPoll::Off);
-            let (listener, address) = listener(&config);
-            let server = spawn(move || echo(&mut listener.accept().expect("accept").0));
-            sleep(pause);
-            without_timers(|| {
+fn threads_are_served_during_and_after_the_loops_busy_polling() {
+    explore_without_loss(|| {
+        let config = with(BusyPoll::Always);
+        let (listener, address) = listener(&config);
+        let server = spawn(move || {
+            let echoes = [(); 2].map(|()| {
+                let (mut stream, _) = listener.accept().expect("accept");
+                spawn(move || echo(&mut stream))
+            });
+            echoes.into_iter().for_each(|echo| echo.join());
+        });
+        let clients = [0, 70].map(|pause| {
+            let config = config.clone();
+            spawn(move || {
                 let mut client = Stream::connect_with(address, &config).expect("connect");
+                sleep(Duration::from_micros(pause));
                 client.write_all(b"ping").expect("open");
                 receive(&mut client, b"ping");
-            });
-            server.join();
+            })
         });
-    }
+        clients.into_iter().for_each(|client| client.join());
+        server.join();
+    });
 }
 
 #[test]
@@ -405,7 +411,7 @@ fn event_loop_keeps_running_after_read_times_out() {
         let at_once = Some(Duration::from_nanos(1));
         server.set_read_timeout(at_once).expect("not zero");
         for _ in 0..2 {
-            // Give the background thread time to take the driver lock.
+            // Give the background thread time to fall asleep.
             sleep(Duration::from_millis(5));
             let error = server.read(&mut [0; 8]).expect_err("no data was sent");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
@@ -522,9 +528,9 @@ fn connect_and_read_time_out_on_schedule() {
     });
 }
 
-/// Returns a client that has leased its socket, and its peer. After 12 `requests`, the client is
+/// Returns a client that has a direct reader, and its peer. After 12 `requests`, the client is
 /// expected to block again at once, so its last read has left the socket to nobody.
-fn leased_pair(requests: usize) -> (Stream, Stream) {
+fn direct_pair(requests: usize) -> (Stream, Stream) {
     let config = with(BusyPoll::Off);
     let (listener, address) = listener(&config);
     let server = spawn(move || {
@@ -548,7 +554,7 @@ fn leased_pair(requests: usize) -> (Stream, Stream) {
 #[test]
 fn threads_on_their_own_sockets_need_no_timer() {
     explore_unbounded(|| {
-        let pairs = [3, 3].map(leased_pair);
+        let pairs = [3, 3].map(direct_pair);
         let exchanges = pairs.map(|(mut client, mut server)| {
             let echoing = spawn(move || echo(&mut server));
             move || {
@@ -569,10 +575,10 @@ fn threads_on_their_own_sockets_need_no_timer() {
 }
 
 #[test]
-fn leased_stream_that_is_no_longer_read_still_acknowledges() {
+fn directly_read_stream_that_is_no_longer_read_still_acknowledges() {
     for requests in [3, 12] {
         explore_unbounded(move || {
-            let (mut client, mut server) = leased_pair(requests);
+            let (mut client, mut server) = direct_pair(requests);
             server.write_all(b"unread").expect("open");
             let acked = server.wait_delivered(Delivered::Acked, SOON);
             acked.expect("the event loop takes the socket back");
@@ -586,7 +592,7 @@ fn leased_stream_that_is_no_longer_read_still_acknowledges() {
 fn second_reader_is_served_when_the_holder_of_the_socket_leaves() {
     for requests in [3, 12] {
         explore_unbounded(move || {
-            let (client, mut server) = leased_pair(requests);
+            let (client, mut server) = direct_pair(requests);
             let first = client.try_clone().expect("a handle");
             let finished = Arc::new(AtomicUsize::new(0));
             let readers = [first, client].map(|mut stream| {
@@ -612,16 +618,12 @@ fn second_reader_is_served_when_the_holder_of_the_socket_leaves() {
 fn waiter_for_delivery_is_served_when_the_holder_of_the_socket_leaves() {
     explore_unbounded(|| {
         let pause = || sleep(Duration::from_micros(50));
-        let (mut client, mut server) = leased_pair(12);
+        let (mut client, mut server) = direct_pair(12);
         let mut reading = client.try_clone().expect("a handle");
         client.write_all(b"w").expect("open");
         let reader = spawn(move || receive(&mut reading, b"acknowledged z"));
         pause();
         server.write_all(b"acknowledged ").expect("open");
-        pause();
-        // This thread drives the event loop, so that the waiter sleeps until it is woken.
-        let nowhere = "127.0.0.1:9".parse().expect("an address");
-        let driver = spawn(move || Stream::connect_timeout(&nowhere, SOON).is_err());
         pause();
         let waiter = spawn(move || client.wait_delivered(Delivered::Read, SOON));
         pause();
@@ -633,7 +635,6 @@ fn waiter_for_delivery_is_served_when_the_holder_of_the_socket_leaves() {
             let error = waiter.join().expect_err("nothing was read");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         });
-        assert!(driver.join());
     });
 }
 
@@ -641,7 +642,7 @@ fn waiter_for_delivery_is_served_when_the_holder_of_the_socket_leaves() {
 fn shutdown_or_abort_wakes_a_thread_on_its_own_socket() {
     for is_aborted in [false, true] {
         explore_unbounded(move || {
-            let (client, server) = leased_pair(3);
+            let (client, server) = direct_pair(3);
             let mut reading = client.try_clone().expect("a handle");
             let reader = spawn(move || reading.read(&mut [0; 8]).ok());
             without_timers(|| {
@@ -656,25 +657,106 @@ fn shutdown_or_abort_wakes_a_thread_on_its_own_socket() {
     }
 }
 
-/// The lease ends within half a second, while its thread sleeps on the socket.
+/// The direct reader ends within half a second, while its thread sleeps on the socket.
 #[test]
-fn read_outlasts_its_lease_and_times_out_on_schedule() {
+fn read_outlasts_its_direct_reader_and_times_out_on_schedule() {
     for silence in [30, 600].map(Duration::from_millis) {
         explore_unbounded(move || {
-            let (mut client, _server) = leased_pair(3);
+            let (mut client, _server) = direct_pair(3);
             client.set_read_timeout(Some(silence)).expect("not zero");
             let began = elapsed();
             let error = client.read(&mut [0; 8]).expect_err("no data was sent");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
             assert!((silence..silence + SOON).contains(&(elapsed() - began)));
 
-            let (mut client, mut late) = leased_pair(3);
+            let (mut client, mut late) = direct_pair(3);
             let reader = spawn(move || receive(&mut client, b"late"));
             sleep(silence);
             without_timers(|| {
                 late.write_all(b"late").expect("open");
                 reader.join();
             });
+        });
+    }
+}
+
+/// Returns a listener, its client's endpoint, and a connection whose ends both have dedicated
+/// sockets.
+fn dedicated_pair() -> (Listener, Endpoint, [Stream; 2]) {
+    let (listener, address) = listener(&with(BusyPoll::Off));
+    let endpoint = endpoint(&with(BusyPoll::Off));
+    let client = endpoint.connect(address).expect("connect");
+    let pair = [client, listener.accept().expect("accept").0];
+    for mut stream in &pair {
+        let limit = Some(Duration::from_micros(50));
+        stream.set_read_timeout(limit).expect("not zero");
+        for _ in 0..2 {
+            stream.read(&mut [0]).expect_err("no data was sent");
+        }
+        stream.set_read_timeout(None).expect("open");
+    }
+    assert_eq!(dedicated(), 2);
+    (listener, endpoint, pair)
+}
+
+#[test]
+fn threads_on_dedicated_sockets_exchange_messages_and_close_them() {
+    explore_without_loss(|| {
+        let (_listener, _endpoint, [mut client, mut server]) = dedicated_pair();
+        let echoing = spawn(move || echo(&mut server));
+        without_timers(|| {
+            for message in [b"one", b"two"] {
+                client.write_all(message).expect("open");
+                receive(&mut client, message);
+            }
+            drop(client);
+            echoing.join();
+        });
+        assert_eq!(dedicated(), 0);
+    });
+}
+
+/// The handshake arrives on the first connection's dedicated sockets, whose threads may be asleep
+/// on them. They must admit the connection, wake its waiters and give the sockets up.
+#[test]
+fn second_connection_of_a_peer_arrives_on_its_dedicated_socket() {
+    explore_without_loss(|| {
+        let (listener, endpoint, [mut client, mut server]) = dedicated_pair();
+        let address = listener.local_addr().expect("a local address");
+        let servers = [
+            spawn(move || echo(&mut server)),
+            spawn(move || echo(&mut listener.accept().expect("accept").0)),
+        ];
+        let mut reading = client.try_clone().expect("a handle");
+        let reader = spawn(move || receive(&mut reading, b"first"));
+        without_timers(|| {
+            let mut second = endpoint.connect(address).expect("connect");
+            second.write_all(b"second").expect("open");
+            client.write_all(b"first").expect("open");
+            receive(&mut second, b"second");
+            reader.join();
+        });
+        drop(client);
+        servers.into_iter().for_each(|server| server.join());
+    });
+}
+
+/// An unused direct reader ends at 500 ms, so the data races with the closing of its socket.
+#[test]
+fn data_is_not_lost_while_a_dedicated_socket_closes() {
+    for at in [499_990, 500_000, 500_010].map(Duration::from_micros) {
+        explore_unbounded(move || {
+            let (_listener, _endpoint, [mut client, mut server]) = dedicated_pair();
+            let reader = spawn(move || (receive(&mut server, b"late"), server));
+            // The model's clock starts at 1 ms.
+            sleep(at - Duration::from_millis(1) - elapsed());
+            let mut server = None;
+            without_timers(|| {
+                client.write_all(b"late").expect("open");
+                server = Some(reader.join());
+            });
+            sleep(SOON);
+            assert_eq!(dedicated(), 0);
         });
     }
 }

@@ -5,6 +5,7 @@ mod deadlines;
 use std::io;
 use std::time::Duration;
 
+use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::endpoint::Handle;
 use aqueduct_proto::time::Time;
 
@@ -12,6 +13,10 @@ use self::deadlines::Deadlines;
 use super::sys::{Registry, TimerFd, clock};
 
 pub(super) use deadlines::slot_index;
+
+/// For how long after a call has blocked the background thread may busy-poll between its events. It
+/// spans a secure handshake. A shard whose streams are all async or read directly thus never does.
+const BUSY_POLL_FOR: Duration = Duration::from_millis(10);
 
 /// A shard's deadlines, and the time at which its event loop will wake.
 #[derive(Debug)]
@@ -22,6 +27,8 @@ pub(crate) struct Timers {
     /// The end of the loop's current sleep, or `Time::ZERO` while it is awake.
     asleep_until: Time,
     timer: TimerFd,
+    /// The mode of the last call that has blocked on the loop, and until when it applies.
+    busy_poll: (BusyPoll, Time),
 }
 
 impl Timers {
@@ -31,6 +38,7 @@ impl Timers {
             housekeeping: None,
             asleep_until: Time::ZERO,
             timer: TimerFd::new(registry)?,
+            busy_poll: (BusyPoll::Off, Time::ZERO),
         })
     }
 
@@ -57,22 +65,29 @@ impl Timers {
         self.deadlines.pop_due(now)
     }
 
-    /// Records that the loop is about to sleep, and returns its next deadline, if any.
-    pub(crate) fn sleep(&mut self) -> Option<Time> {
-        let next = match (self.deadlines.earliest(), self.housekeeping) {
-            (Some(deadline), Some(housekeeping)) => Some(deadline.min(housekeeping)),
-            (deadline, housekeeping) => deadline.or(housekeeping),
-        };
-        self.asleep_until = next.unwrap_or(Time::MAX);
-        next
+    /// Returns how the background thread busy-polls before it sleeps.
+    pub(crate) fn busy_poll(&self, now: Time) -> BusyPoll {
+        match self.busy_poll {
+            (mode, until) if now < until => mode,
+            _ => BusyPoll::Off,
+        }
     }
 
-    /// Arms the timer for the end of the sleep, or for `limit` if that is earlier. If the timer
-    /// cannot be armed, returns the timeout that the poll must use instead.
-    pub(crate) fn arm(&mut self, now: Time, limit: Option<Time>) -> Option<Duration> {
-        let until = self.asleep_until.min(limit.unwrap_or(Time::MAX));
-        // Record the armed time. Otherwise a new deadline after `limit` would set the timer again,
-        // which could discard an expiry that the loop has not yet seen.
+    /// Records that a thread waits for the loop, in a call with this mode.
+    pub(crate) fn on_blocked(&mut self, mode: BusyPoll, now: Time) {
+        self.busy_poll = (mode, now + BUSY_POLL_FOR);
+    }
+
+    /// Returns the next deadline of a connection or of housekeeping.
+    pub(crate) fn earliest(&self) -> Option<Time> {
+        let deadlines = [self.deadlines.earliest(), self.housekeeping];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Records that the loop is about to sleep, and arms the timer for its next deadline. If that
+    /// fails, returns the timeout that the poll must use instead.
+    pub(crate) fn sleep(&mut self, now: Time) -> Option<Duration> {
+        let until = self.earliest().unwrap_or(Time::MAX);
         self.asleep_until = until;
         (until != Time::MAX && !self.timer.set(now, until)).then(|| until - now)
     }
@@ -88,7 +103,7 @@ impl Timers {
 
     /// Returns false if neither a connection's deadline nor housekeeping is due.
     pub(crate) fn is_any_due(&self, now: Time) -> bool {
-        self.is_housekeeping_due(now) || self.deadlines.earliest().is_some_and(|at| at <= now)
+        self.earliest().is_some_and(|at| at <= now)
     }
 
     /// Shortens the loop's sleep to end by `at`. Returns true if that requires waking it.
@@ -109,12 +124,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn loop_busy_polls_only_shortly_after_a_call_has_blocked() {
+        let mut timers = Timers::new(Poll::new().unwrap().registry()).unwrap();
+        let now = Time::from_millis(1);
+        assert_eq!(timers.busy_poll(now), BusyPoll::Off);
+        for mode in [BusyPoll::Adaptive, BusyPoll::Off] {
+            timers.on_blocked(mode, now);
+            assert_eq!(timers.busy_poll(now + BUSY_POLL_FOR / 2), mode);
+            assert_eq!(timers.busy_poll(now + BUSY_POLL_FOR), BusyPoll::Off);
+        }
+    }
+
+    #[test]
     fn setting_distant_deadline_does_not_cancel_expired_timer_event() {
         let (mut poll, mut events) = (Poll::new().unwrap(), Events::with_capacity(4));
         let mut timers = Timers::new(poll.registry()).unwrap();
         let (now, hour) = (clock::now(), Duration::from_secs(3_600));
         let limit = now + Duration::from_micros(100);
-        assert_eq!((timers.sleep(), timers.arm(now, Some(limit))), (None, None));
+        timers.set_housekeeping(Some(limit));
+        assert_eq!(timers.sleep(now), None);
         while clock::now() <= limit {}
         assert!(!timers.set_housekeeping(Some(now + hour)));
         poll.poll(&mut events, Some(hour / 360)).unwrap();

@@ -17,13 +17,13 @@ use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::{Config, MaxSteps, Runner};
 
 pub(crate) use network::{Receiver, Socket};
-pub(crate) use poll::{Events, Interest, Poll, Registry, Standby, TimerFd, Token, Waker, mute};
+pub(crate) use poll::{Events, Interest, Poll, Registry, TimerFd, Token, Waker, mute};
 pub(crate) use sync::{
     AtomicBool, AtomicUsize, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard,
 };
 pub(crate) use thread::{Builder, ThreadId, current_id};
 pub use thread::{JoinHandle, sleep, spawn};
-pub use world::{blocked, elapsed, finish, lose, refuse};
+pub use world::{blocked, dedicated, elapsed, finish, lose, refuse};
 pub(crate) use world::{now, seed};
 
 /// The number of steps after which a run fails as a livelock.

@@ -24,6 +24,8 @@ struct InboxState {
     datagrams: VecDeque<(SocketAddr, Vec<u8>)>,
     /// The polls that report the socket's datagrams.
     watchers: Vec<(Registry, Token)>,
+    /// The socket was dedicated, and gets no more datagrams.
+    is_disconnected: bool,
 }
 
 impl Inbox {
@@ -31,14 +33,20 @@ impl Inbox {
         held(self.0.lock())
     }
 
-    fn push(&self, from: SocketAddr, datagram: &[u8]) {
+    /// Returns false if the socket has been disconnected since the sender looked it up. Linux could
+    /// lose such a datagram, which the scenarios would take for a lost wakeup.
+    fn push(&self, from: SocketAddr, datagram: &[u8]) -> bool {
         let mut inbox = self.lock();
+        if inbox.is_disconnected {
+            return false;
+        }
         inbox.datagrams.push_back((from, datagram.to_vec()));
         let watchers = inbox.watchers.clone();
         drop(inbox);
         for (registry, token) in watchers {
             registry.push_event(token, Interest::READABLE);
         }
+        true
     }
 }
 
@@ -92,6 +100,25 @@ impl Socket {
             peer: options.peer,
             inbox,
         })
+    }
+
+    /// Opens a socket that gets what `options.peer` sends to the address of another socket.
+    pub(crate) fn open_dedicated(options: &SocketOptions) -> io::Result<Self> {
+        let (address, peer) = (options.bind, options.peer.expect("it is connected"));
+        let inbox = Arc::new(Inbox::default());
+        world().dedicated.insert((address, peer), inbox.clone());
+        Ok(Socket {
+            address,
+            peer: Some(peer),
+            inbox,
+        })
+    }
+
+    /// Leaves the peer's further datagrams to the other socket.
+    pub(crate) fn end_dedication(&self) -> io::Result<()> {
+        (world().dedicated).retain(|_, it| !Arc::ptr_eq(it, &self.inbox));
+        self.inbox.lock().is_disconnected = true;
+        Ok(())
     }
 
     /// Fails, because the model cannot use real sockets.
@@ -173,12 +200,11 @@ impl Socket {
                 SendFailure::Congested
             });
         }
-        let inbox = world.inboxes.get(&to).cloned();
+        let dedicated = world.dedicated.get(&(to, self.address));
+        let inboxes = [dedicated, world.inboxes.get(&to)].map(Option::<&_>::cloned);
         drop(world);
-        if let Some(inbox) = inbox {
-            for datagram in bytes.chunks(segment.max(1)) {
-                inbox.push(self.address, datagram);
-            }
+        for datagram in bytes.chunks(segment.max(1)) {
+            _ = (inboxes.iter().flatten()).any(|it| it.push(self.address, datagram));
         }
         Ok(())
     }
@@ -199,6 +225,10 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        world().inboxes.remove(&self.address);
+        let mut world = world();
+        world.inboxes.retain(|_, it| !Arc::ptr_eq(it, &self.inbox));
+        world
+            .dedicated
+            .retain(|_, it| !Arc::ptr_eq(it, &self.inbox));
     }
 }

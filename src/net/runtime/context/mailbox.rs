@@ -27,13 +27,16 @@ pub(crate) enum Command {
     ForwardedPacket(ForwardedPacket),
     /// Serve a link that another shard has accepted.
     Link(AcceptedLink),
-    /// Read and close the dedicated socket with this token, whose lease has ended.
+    /// Read and close the dedicated socket with this token, whose direct reader has ended.
     CloseDedicated(Token),
-    /// End the loop, because a thread has failed while it served a leased socket.
+    /// End the loop, because a thread has failed while it used a direct reader.
     Stop,
     /// Panic, to simulate a bug in the loop.
     #[cfg(test)]
     Panic,
+    /// Wait at the barrier twice, so that a test can stop the loop and resume it.
+    #[cfg(all(test, target_os = "linux", not(feature = "_portable")))]
+    Pause(std::sync::Arc<std::sync::Barrier>),
 }
 
 /// A TCP connection from which nothing has been read.
@@ -135,6 +138,7 @@ impl Mailbox {
 
     /// Wakes the loop even if a wakeup is pending. The driver task may have consumed the pending
     /// wakeup's event, failed to take the driver lock, and gone back to waiting.
+    #[cfg(any(test, all(feature = "tokio", target_os = "linux")))]
     pub(crate) fn force_wake(&self) {
         self.woken.store(true, Ordering::Release);
         self.signal();

@@ -1,4 +1,4 @@
-//! [`Waits`]: how the last waits of application threads went, which predicts the next.
+//! [`Waits`]: how the last waits of a thread went, which predicts the next.
 
 use std::time::Duration;
 
@@ -7,8 +7,11 @@ use aqueduct_proto::time::Time;
 
 use crate::runtime::busy_poll::Spin;
 use crate::runtime::busy_poll::contention::Contention;
-use crate::runtime::driver_lock::TICK;
+use crate::runtime::sys::{clock, yield_now};
 
+/// How long a socket is kept for a thread that is expected to block again at once. The stream's
+/// ACKs may be late by that much. The event loop would compete with the reader of a bulk transfer.
+pub(crate) const KEEP_FOR: Duration = Duration::from_millis(1);
 /// After this many consecutive brief waits, the thread is expected to block again at once.
 const HOT_STREAK: u8 = 8;
 
@@ -28,19 +31,28 @@ pub(crate) struct Wait {
     began: Time,
     /// How long the wait may busy-poll before it sleeps.
     budget: Duration,
-    /// The number of streams that share the background thread's ticks. The more there are, the
-    /// longer each may take between two waits before those ticks cost more than they save.
+    /// The number of streams that share the event loop's checks of kept sockets. The more there
+    /// are, the longer each may take between two waits before those checks cost more than they
+    /// save.
     sharers: u32,
+    /// Whether busy polling has ended without a datagram.
+    slept: bool,
+    polls: u32,
+    polled_at: Time,
 }
 
 impl Wait {
     pub(crate) fn spin_until(self) -> Time {
         self.began + self.budget
     }
+
+    pub(crate) fn on_sleep(&mut self) {
+        self.slept = true;
+    }
 }
 
 impl Waits {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Waits {
             spin: Spin::new(),
             contention: Contention::default(),
@@ -55,17 +67,20 @@ impl Waits {
             began,
             budget,
             sharers,
+            slept: false,
+            polls: 0,
+            polled_at: began,
         }
     }
 
     /// Records the end of a wait, and returns whether the thread is expected to block again at once.
-    pub(crate) fn end(&mut self, wait: Wait, now: Time, slept: bool, is_streaming: bool) -> bool {
+    pub(crate) fn end(&mut self, wait: Wait, now: Time, is_streaming: bool) -> bool {
         let (period, waited) = (
             now - std::mem::replace(&mut self.ended_at, now),
             now - wait.began,
         );
-        self.spin.on_wait(wait.budget, waited, slept);
-        let is_brief = period < TICK / 2 * wait.sharers || (is_streaming && waited < TICK);
+        self.spin.on_wait(wait.budget, waited, wait.slept);
+        let is_brief = period < KEEP_FOR / 2 * wait.sharers || (is_streaming && waited < KEEP_FOR);
         self.brief = if is_brief {
             self.brief.saturating_add(1)
         } else {
@@ -74,7 +89,28 @@ impl Waits {
         self.brief >= HOT_STREAK
     }
 
-    pub(crate) fn contention(&mut self) -> &mut Contention {
-        &mut self.contention
+    /// Records the end of a wait's busy polling, for a thread that does not time its sleep.
+    pub(crate) fn end_spin(&mut self, wait: Wait) {
+        let waited = match wait.slept {
+            true => Duration::MAX,
+            false => wait.polled_at - wait.began,
+        };
+        self.spin.on_wait(wait.budget, waited, wait.slept);
+    }
+
+    /// Call this before each poll of a wait. Returns the time, and the number of polls so far.
+    ///
+    /// It yields the CPU before the first poll, and then before one in `polls_per_yield`. The
+    /// scheduler tends to run a woken peer on the same CPU, where it could not respond otherwise.
+    pub(crate) fn before_poll(&mut self, wait: &mut Wait, polls_per_yield: u32) -> (Time, u32) {
+        let yields = wait.polls.is_multiple_of(polls_per_yield);
+        wait.polls += 1;
+        if yields && self.contention.is_over(wait.polled_at) {
+            yield_now();
+        }
+        let now = clock::now();
+        let before = std::mem::replace(&mut wait.polled_at, now);
+        self.contention.on_polls(before, now);
+        (now, wait.polls)
     }
 }

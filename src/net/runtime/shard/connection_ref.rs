@@ -55,17 +55,12 @@ impl ConnectionRef {
             // before the FIN is queued.
             if self.mark_released() {
                 state.observe(Occasion::Release);
-                self.end_lease(state);
+                self.end_direct_reader(state);
                 let linger = state.options.linger.map_or(Linger::Background, Linger::For);
                 state.connection().release(now, linger);
             }
         });
         self.shard.schedule_expendable_check();
-        // This stream's thread may have been admitting connections for a thread in `accept`.
-        let backlog = self.shard.lock().backlog.clone();
-        if backlog.is_some_and(|it| it.acceptors.any()) {
-            self.shard.driver_lock.end_deferral();
-        }
     }
 
     /// Sends any writes that are held for coalescing, and releases the lock.

@@ -1,4 +1,4 @@
-//! Streams on which threads block often, so that they lease their own or a dedicated socket.
+//! Streams on which threads block often, so that they get direct readers.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr};
@@ -98,6 +98,22 @@ fn is_open_to_others(at: SocketAddr) -> bool {
     socket.bind(&at.into()).is_ok()
 }
 
+/// Whether any socket without `SO_REUSEPORT` keeps others from its port. On Linux 6.1, only the
+/// first that the kernel finds does.
+pub(crate) fn bind_checks_every_socket() -> bool {
+    let open = || Socket::new(Domain::IPV4, Type::DGRAM, None).expect("a descriptor");
+    let (oldest, newest) = (open(), open());
+    let any = SocketAddr::from(([0; 4], 0));
+    oldest.bind(&any.into()).expect("a free port");
+    let at = oldest.local_addr().expect("bound");
+    for socket in [&oldest, &newest] {
+        socket.set_reuse_port(true).expect("supported");
+    }
+    newest.bind(&at).expect("a shared port");
+    oldest.set_reuse_port(false).expect("supported");
+    !is_open_to_others(at.as_socket().expect("IPv4"))
+}
+
 #[test]
 fn only_busy_streams_have_dedicated_sockets() {
     isolated(|| {
@@ -117,7 +133,9 @@ fn only_busy_streams_have_dedicated_sockets() {
             );
 
             until_dedicated(&streams, port);
-            assert!(!is_open_to_others((ip, port).into()), "{at}");
+            if shards == 1 || bind_checks_every_socket() {
+                assert!(!is_open_to_others((ip, port).into()), "{at}");
+            }
             let quiet = while_busy(&streams, connect);
             requests(&quiet, 1);
             eventually("idle streams lose theirs", || dedicated(port).is_empty());
@@ -130,31 +148,53 @@ fn only_busy_streams_have_dedicated_sockets() {
     });
 }
 
+/// The limit allows eight, and each connection needs two, because both ends are in this process.
 #[test]
-fn leases_take_a_bounded_share_of_the_descriptors() {
+fn direct_readers_exist_only_while_every_busy_stream_can_have_one() {
+    isolated_with_limit(256, || {
+        let (listener, port) = listener("127.0.0.1:0", 1);
+        let connect = |_| served(&listener, Stream::connect(("127.0.0.1", port)));
+        let (few, more) = ([0; 4].map(connect), [0; 4].map(connect));
+        let before = descriptors();
+        while_busy(&few, || {
+            let has_all = || dedicated(port).len() == few.len();
+            eventually("the few have direct readers", has_all);
+            while_busy(&more, || {
+                eventually("all direct readers end", || descriptors() <= before);
+            });
+            eventually("the few have them again", has_all);
+        });
+    });
+}
+
+#[test]
+fn direct_readers_take_a_bounded_share_of_the_descriptors() {
     const LIMIT: usize = 128;
     isolated_with_limit(LIMIT, || {
         let (listener, port) = listener("127.0.0.1:0", 1);
         let connect = |_| served(&listener, Stream::connect(("127.0.0.1", port)));
-        let streams = Vec::from_iter((0..8).map(connect));
+        let streams = Vec::from_iter((0..4).map(connect));
         let before = descriptors();
-        let is_leased = |count: usize| descriptors() >= before + 2 * count;
-        let run_all = || {
+        let run = |streams: &[Stream]| {
             thread::scope(|scope| {
-                for stream in &streams {
+                for stream in streams {
                     scope.spawn(|| requests(stream, 100));
                 }
             });
         };
-        while_busy(&streams, || eventually("four leases", || is_leased(4)));
-        run_all();
-        // A dedicated socket closes a moment after its lease has ended.
+        until_dedicated(&streams[..2], port);
+        run(&streams);
+        // A dedicated socket closes a moment after its direct reader has ended.
         assert!(descriptors() <= before + 4 * (LIMIT / 32));
-        eventually("the leases end", || descriptors() <= before);
+        while_busy(&streams, || {
+            eventually("the direct readers end", || descriptors() <= before);
+        });
 
         let open = |_| fs::File::open("/dev/null").expect("a descriptor");
         let files = Vec::from_iter((0..LIMIT / 2).map(open));
-        run_all();
+        // The streams above count as busy for up to half a second.
+        thread::park_timeout(Duration::from_millis(500));
+        run(&streams[..1]);
         assert!(descriptors() <= before + files.len(), "half are in use");
     });
 }
@@ -200,8 +240,8 @@ fn streams_of_one_endpoint_share_the_listeners_socket() {
     });
 }
 
-/// Returns a client and its peer, which both have leases and no thread.
-fn leased_pair(listener: &Listener, client: io::Result<Stream>) -> [Stream; 2] {
+/// Returns a client and its peer, which both have direct readers and no thread.
+fn direct_pair(listener: &Listener, client: io::Result<Stream>) -> [Stream; 2] {
     let (client, mut server) = (
         client.expect("a path"),
         listener.accept().expect("a client").0,
@@ -223,11 +263,11 @@ fn leased_pair(listener: &Listener, client: io::Result<Stream>) -> [Stream; 2] {
 }
 
 #[test]
-fn leased_stream_is_served_without_its_thread_and_wakes_it_for_a_shutdown() {
+fn directly_read_stream_is_served_without_its_thread_and_wakes_it_for_a_shutdown() {
     isolated(|| {
         for first in [0, 1] {
             let (listener, port) = listener("127.0.0.1:0", 1);
-            let pair = leased_pair(&listener, Stream::connect(("127.0.0.1", port)));
+            let pair = direct_pair(&listener, Stream::connect(("127.0.0.1", port)));
             let (mut ours, mut theirs) = (&pair[first], &pair[1 - first]);
             theirs.write_all(&bytes(1, 20_000)).expect("open");
             let acked = theirs.wait_delivered(Delivered::Acked, TIMEOUT);
@@ -260,7 +300,7 @@ fn dedicated_socket_reports_a_closed_port() {
             listener.local_addr().expect("bound"),
             Impairments::default(),
         );
-        let [client, mut server] = leased_pair(&listener, Stream::connect(relay.local_addr()));
+        let [client, mut server] = direct_pair(&listener, Stream::connect(relay.local_addr()));
         relay.stop();
         server.write_all(b"anyone?").expect("open");
         server.set_read_timeout(Some(TIMEOUT)).expect("valid");
@@ -330,7 +370,7 @@ fn server_that_has_dropped_its_privileges_serves_busy_streams() {
 }
 
 #[test]
-fn reader_and_writer_share_a_leased_socket_under_loss() {
+fn reader_and_writer_share_a_direct_reader_under_loss() {
     const LEN: usize = 3_000_000;
     isolated(|| {
         let impairments = Impairments {
@@ -342,7 +382,7 @@ fn reader_and_writer_share_a_leased_socket_under_loss() {
         println!("{impairments:?}");
         let (listener, port) = listener("127.0.0.1:0", 1);
         let relay = Relay::start(([127, 0, 0, 1], port).into(), impairments);
-        let pair = leased_pair(&listener, Stream::connect(relay.local_addr()));
+        let pair = direct_pair(&listener, Stream::connect(relay.local_addr()));
         thread::scope(|scope| {
             for (seed, mut stream) in (0..).zip(&pair) {
                 stream.set_read_timeout(Some(TIMEOUT)).expect("valid");
@@ -358,12 +398,12 @@ fn reader_and_writer_share_a_leased_socket_under_loss() {
 }
 
 #[test]
-fn leased_streams_continue_on_tokio() {
+fn directly_read_streams_continue_on_tokio() {
     isolated(|| {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
         let (listener, port) = listener("127.0.0.1:0", 1);
-        let pair = leased_pair(&listener, Stream::connect(("127.0.0.1", port)));
+        let pair = direct_pair(&listener, Stream::connect(("127.0.0.1", port)));
         let exchange = async {
             let convert = |stream| aqueduct::tokio::Stream::from_std(stream).expect("a runtime");
             let mut pair = pair.map(convert);

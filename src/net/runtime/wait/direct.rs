@@ -1,4 +1,4 @@
-//! Blocks a thread on the socket that its stream has leased.
+//! Blocks a thread on its stream's socket, with the stream's direct reader.
 
 use std::cell::Cell;
 use std::io;
@@ -7,16 +7,15 @@ use aqueduct_proto::config::BusyPoll;
 use aqueduct_proto::time::Time;
 use aqueduct_proto::wire::Transport;
 
-use super::Driving;
 use crate::runtime::connection::ConnectionState;
-use crate::runtime::connection::lease::{Borrowed, Lease};
-use crate::runtime::context::leases::Borrower;
+use crate::runtime::connection::direct::{Borrowed, DirectReader};
+use crate::runtime::context::direct::Borrower;
 use crate::runtime::context::mailbox::Command;
-use crate::runtime::driver_lock::WaitTarget;
-use crate::runtime::event_loop::EventLoop;
+use crate::runtime::event_loop::{DirectWait, EventLoop};
+use crate::runtime::reader::Wait;
 use crate::runtime::shard::connection_ref::ConnectionRef;
 use crate::runtime::shard::loop_state::Work;
-use crate::runtime::sys::leasing::Permit;
+use crate::runtime::sys::direct::Permit;
 use crate::runtime::sys::{MutexGuard, clock};
 
 thread_local! {
@@ -29,29 +28,30 @@ thread_local! {
 pub(super) struct Borrowing<'c> {
     conn: &'c ConnectionRef,
     borrowed: Box<Borrowed>,
-    driving: Driving,
+    wait: Wait,
     _borrower: Borrower<'c>,
 }
 
 impl<'c> Borrowing<'c> {
-    /// Returns `None` if the stream has no lease, or if another thread holds its socket.
+    /// Returns `None` if the stream has no direct reader, or if another thread holds its socket.
     pub(super) fn begin(
         conn: &'c ConnectionRef,
         state: &mut ConnectionState,
         busy_poll: BusyPoll,
     ) -> Option<Self> {
-        let mut borrowed = conn.borrow_socket(state)?;
-        let leases = &conn.shard.context.leases;
-        let borrower = leases.enter();
-        let busy_poll = super::busy_poll_mode(busy_poll, borrower.is_alone);
+        let borrowed = conn.borrow_socket(state)?;
+        let direct_readers = &conn.shard.context.direct_readers;
+        let borrower = direct_readers.enter();
+        let mode = match busy_poll {
+            // The other waiting threads need the CPU.
+            BusyPoll::Adaptive if !borrower.is_alone => BusyPoll::Off,
+            mode => mode,
+        };
         Some(Borrowing {
             conn,
-            driving: Driving::begin(
-                WaitTarget::Nothing,
-                borrowed.reader.waits(),
-                busy_poll,
-                leases.count(),
-            ),
+            wait: borrowed
+                .waits
+                .begin(mode, clock::now(), direct_readers.count()),
             borrowed,
             _borrower: borrower,
         })
@@ -68,23 +68,30 @@ impl<'c> Borrowing<'c> {
             return (state, false);
         }
         drop(state);
-        let (shard, options) = (&self.conn.shard, &mut self.driving.options);
+        let shard = &self.conn.shard;
         let Borrowed {
             udp,
             reader,
+            waits,
             has_unread,
             ..
         } = &mut *self.borrowed;
-        options.limit = until;
+        let mut wait = DirectWait {
+            udp,
+            has_unread,
+            until,
+            wait: &mut self.wait,
+            waits,
+        };
         let mut work = WORK.try_with(Cell::take).ok().flatten().unwrap_or_default();
-        let received = EventLoop::with(shard, reader, &mut work)
-            .guard(|it| it.serve_leased(udp, has_unread, options));
+        let received =
+            EventLoop::with(shard, reader, &mut work).guard(|it| it.serve_direct(&mut wait));
         _ = WORK.try_with(|it| it.set(received.and(Some(work))));
         let mut state = self.conn.lock();
         match received {
-            Some(datagrams) => self.conn.on_leased_wait(&mut state, datagrams),
+            Some(datagrams) => self.conn.on_direct_wait(&mut state, datagrams),
             None => {
-                self.conn.end_lease(&mut state);
+                self.conn.end_direct_reader(&mut state);
                 shard.context.mailbox.send(Command::Stop);
             }
         }
@@ -94,25 +101,25 @@ impl<'c> Borrowing<'c> {
     /// Records how the wait went, and gives up the socket.
     pub(super) fn finish(mut self, state: &mut ConnectionState, is_streaming: bool) {
         let now = clock::now();
-        let is_hot = (self.driving).end(self.borrowed.reader.waits(), now, is_streaming);
+        let is_hot = self.borrowed.waits.end(self.wait, now, is_streaming);
         self.conn.return_socket(state, self.borrowed, is_hot, now);
     }
 }
 
 impl ConnectionRef {
-    /// Gives the stream a lease. If that fails, its threads go on waiting for the event loop.
+    /// Gives the stream a direct reader. If that fails, its threads go on waiting for the event
+    /// loop.
     #[cold]
-    pub(super) fn try_lease(&self) {
-        match self.new_lease() {
-            Ok(lease) => {
-                self.begin_lease(lease, clock::now());
-                self.shard.driver_lock.end_deferral();
+    pub(super) fn try_direct_reader(&self) {
+        match self.new_direct_reader() {
+            Ok(reader) => self.begin_direct_reader(reader),
+            Err(error) => {
+                aqueduct_proto::log!(TRACE, %error, "a stream cannot have a direct reader")
             }
-            Err(error) => aqueduct_proto::log!(TRACE, %error, "a stream cannot lease a socket"),
         }
     }
 
-    fn new_lease(&self) -> io::Result<Lease> {
+    fn new_direct_reader(&self) -> io::Result<DirectReader> {
         let (transport, remote) = self.inspect(|state| {
             let connection = state.connection();
             (connection.transport(), connection.current_remote())
@@ -125,6 +132,7 @@ impl ConnectionRef {
             own if own.single => own.clone(),
             _ => self.shard.open_dedicated(self, remote)?,
         };
-        Lease::new(permit, udp.clone()).inspect_err(|_| self.shard.context.close_if_dedicated(&udp))
+        DirectReader::new(permit, udp.clone())
+            .inspect_err(|_| self.shard.context.close_if_dedicated(&udp))
     }
 }
