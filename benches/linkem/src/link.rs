@@ -7,6 +7,7 @@
 
 use crate::recording::{Capacity, Delays, Queue};
 use std::collections::BinaryHeap;
+use std::ops::Range;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
@@ -38,6 +39,16 @@ pub struct Config {
     pub corrupt: f64,
     /// The periods in which all packets are dropped, as (start, end) in ns since the link started.
     pub blackouts: Vec<(u64, u64)>,
+    pub fade: Option<Fade>,
+}
+
+/// A period of additional, independent loss.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Fade {
+    /// When the affected packets enter the link, in ns since it started.
+    pub period: Range<u64>,
+    /// Fraction of packets lost, among those that the usual loss spares.
+    pub loss: f64,
 }
 
 impl Default for Config {
@@ -57,6 +68,7 @@ impl Default for Config {
             duplicate: 0.0,
             corrupt: 0.0,
             blackouts: vec![],
+            fade: None,
         }
     }
 }
@@ -236,6 +248,7 @@ impl Link {
         let len = pkt.len() as u64;
         self.stats.in_pkts += 1;
         self.stats.in_bytes += len;
+        let t = now - self.start;
         // Draw all random numbers first, so that the outcome for one packet does not shift the
         // random sequence for the next packet. Draw them only for TCP and UDP, because the kernel's
         // own traffic (IPv6 neighbor discovery, multicast) has unpredictable timing.
@@ -249,9 +262,11 @@ impl Link {
                 self.rng.unit(),
             );
             w = self.rng.next_u64();
+            if let Some(fade) = &self.cfg.fade {
+                lost |= self.rng.unit() < fade.loss && fade.period.contains(&t);
+            }
         }
 
-        let t = now - self.start;
         if self.cfg.blackouts.iter().any(|&(a, b)| t >= a && t < b) {
             self.stats.drop_blackout += 1;
             return;
@@ -410,6 +425,23 @@ mod tests {
             });
         }
         (l, out)
+    }
+
+    #[test]
+    fn fade_adds_loss_only_during_its_period() {
+        let cfg = Config {
+            loss: 0.1,
+            fade: Some(Fade {
+                period: 10_000 * MS..20_000 * MS,
+                loss: 0.6,
+            }),
+            ..Config::default()
+        };
+        let (_, out) = run(cfg, 1, 30_000, MS);
+        for (third, expected) in [(0, 9_000), (1, 3_600), (2, 9_000)] {
+            let passed = out.iter().filter(|(_, n)| n / 10_000 == third).count();
+            assert!(passed.abs_diff(expected) < 200, "{third}: {passed}");
+        }
     }
 
     #[test]

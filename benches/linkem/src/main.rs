@@ -3,7 +3,7 @@
 mod ns;
 mod tool;
 
-use linkem::link::{Config, Link};
+use linkem::link::{Config, Fade, Link};
 use ns::Ns;
 use std::collections::HashMap;
 use std::fs::File;
@@ -36,6 +36,7 @@ link, both directions (or one: --down-X for A to B, --up-X for B to A):
   --duplicate P       fraction delivered twice
   --corrupt P         fraction with payload words exchanged (passes the UDP and TCP checksums!)
   --blackout AT+LEN   drop all from AT for LEN after the start (repeatable: 5s+2s)
+  --fade AT+LEN:P     also lose the fraction P from AT for LEN after the start: 8s+5s:60%
 run:
   --skip T            start this far into the recordings, which repeat (at most a day)
   --seed N            random seed (default 1); same seed, same fate for packet number n of a direction
@@ -86,6 +87,23 @@ const SIZE: &[(&str, f64)] = &[
 ];
 const FRAC: &[(&str, f64)] = &[("", 1.0), ("%", 0.01)];
 
+/// Parses `AT+LEN` into a start and an end in ns.
+fn parse_period(s: &str) -> Option<(u64, u64)> {
+    let (at, len) = s.split_once('+')?;
+    let (at, len) = (parse_unit(at, TIME)?, parse_unit(len, TIME)?);
+    Some((at as u64, (at + len) as u64))
+}
+
+/// Parses `AT+LEN:P`.
+fn parse_fade(s: &str) -> Option<Fade> {
+    let (period, loss) = s.split_once(':')?;
+    let (start, end) = parse_period(period)?;
+    Some(Fade {
+        period: start..end,
+        loss: parse_unit(loss, FRAC).filter(|loss| *loss <= 1.0)?,
+    })
+}
+
 struct Opts {
     one: HashMap<String, String>,
     many: Vec<(String, String)>,
@@ -108,6 +126,7 @@ fn parse_args() -> Opts {
         "reorder-by",
         "duplicate",
         "corrupt",
+        "fade",
     ];
     const RUN: &[&str] = &[
         "skip", "seed", "mtu", "wait", "limit", "drain", "pcap", "late-max",
@@ -259,13 +278,10 @@ impl Opts {
         let mut blackouts = vec![];
         for (k, v) in &self.many {
             if k == "blackout" || *k == format!("{dir}-blackout") {
-                let p = v
-                    .split_once('+')
-                    .and_then(|(a, b)| Some((parse_unit(a, TIME)?, parse_unit(b, TIME)?)));
-                let Some((a, b)) = p else {
+                let Some(period) = parse_period(v) else {
                     usage(&format!("bad value for --{k}: {v:?} (like 5s+2s)"))
                 };
-                blackouts.push((a as u64, (a + b) as u64));
+                blackouts.push(period);
             }
         }
         Config {
@@ -283,6 +299,11 @@ impl Opts {
             duplicate: frac("duplicate"),
             corrupt: frac("corrupt"),
             blackouts,
+            fade: self.dir(dir, "fade").map(|(k, v)| {
+                parse_fade(&v).unwrap_or_else(|| {
+                    usage(&format!("bad value for --{k}: {v:?} (like 8s+5s:60%)"))
+                })
+            }),
         }
     }
 }
@@ -681,6 +702,15 @@ mod tests {
         assert_eq!(parse_unit("1%", FRAC), Some(0.01));
         for bad in ["", "ms", "20 parsecs", "-1ms", "1..5ms"] {
             assert_eq!(parse_unit(bad, TIME), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn fade_needs_a_period_and_a_fraction() {
+        let period = 8_000_000_000..8_500_000_000;
+        assert_eq!(parse_fade("8s+500ms:0.6"), Some(Fade { period, loss: 0.6 }));
+        for bad in ["8s+5s", "8s:60%", "8s+5s:60"] {
+            assert_eq!(parse_fade(bad), None, "{bad}");
         }
     }
 
