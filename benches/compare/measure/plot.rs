@@ -1,5 +1,7 @@
 //! The plots of the published tables, as SVG.
 
+use std::ops::Range;
+
 use aqueduct_benchkit::figure::number;
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
@@ -67,6 +69,52 @@ pub(crate) fn goodput(lines: Vec<(&str, Vec<(f64, f64)>)>) -> Outcome<String> {
         for ((x, y), label, color) in labels {
             previous = y.min(previous - LINE);
             area.draw_text(label, &font(&color, HPos::Left), (x + 10, previous))?;
+        }
+        area.present()?;
+    }
+    Ok(svg)
+}
+
+/// Draws a line for each transport through its Mbit/s in each second, and shades the `faded` seconds.
+pub(crate) fn fade(lines: Vec<(&str, Vec<f64>)>, faded: Range<usize>) -> Outcome<String> {
+    let seconds = lines.iter().map(|it| it.1.len()).max().unwrap_or_default() as f64;
+    let rates = lines.iter().flat_map(|(_, rates)| rates);
+    let top = rates.copied().fold(0.0, f64::max).ceil() + 1.0;
+    let (from, until) = (faded.start as f64, faded.end as f64);
+    let mut svg = String::new();
+    {
+        let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+        area.fill(&WHITE)?;
+        let title = "Encrypted upload through a fade on 5 Mbit/s (higher is better)";
+        let below = area.margin(12, 0, 0, 0).titled(title, ("sans-serif", 22))?;
+        let mut chart = ChartBuilder::on(&below)
+            .margin(12)
+            .x_label_area_size(44)
+            .y_label_area_size(52)
+            .build_cartesian_2d(0.0..seconds, 0.0..top)?;
+        chart
+            .configure_mesh()
+            .max_light_lines(0)
+            .bold_line_style(BLACK.mix(0.08))
+            .label_style(("sans-serif", 16))
+            .x_label_formatter(&|second| format!("{second:.0}"))
+            .y_label_formatter(&|rate| format!("{rate:.0}"))
+            .y_labels(top as usize + 1)
+            .x_desc("Seconds")
+            .y_desc("Mbit/s, median of the seeds")
+            .draw()?;
+        let shade = Rectangle::new([(from, 0.0), (until, top)], BLACK.mix(0.1).filled());
+        chart.draw_series([shade])?;
+        let (x, y) = chart.backend_coord(&(from.midpoint(until), top));
+        area.draw_text("60% more loss", &font(&BLACK, HPos::Center), (x, y + LINE))?;
+        let (left, _) = chart.backend_coord(&(0.0, top));
+        for (index, (label, rates)) in lines.into_iter().enumerate().rev() {
+            let color = COLORS[index];
+            let middles = (0..).map(|second| f64::from(second) + 0.5);
+            let style = color.filled().stroke_width(2);
+            chart.draw_series(LineSeries::new(middles.zip(rates), style).point_size(3))?;
+            let position = (left + 12, y + LINE * (index as i32 + 1));
+            area.draw_text(label, &font(&color, HPos::Left), position)?;
         }
         area.present()?;
     }

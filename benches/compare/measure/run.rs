@@ -95,9 +95,14 @@ impl Run<'_> {
 
     /// Runs a plan of `benches/compare/path`, which resumes by itself.
     pub(crate) fn plan(&self, arguments: &[&str]) -> Outcome<()> {
+        self.plan_of(ROUNDS, arguments)
+    }
+
+    /// Runs a plan with this many seeds.
+    pub(crate) fn plan_of(&self, seeds: u64, arguments: &[&str]) -> Outcome<()> {
         let mut command = self.programs.command("path")?;
         command.env("LINKEM", self.programs.path("linkem")?);
-        command.args(["run", &format!("--seeds={ROUNDS}")]);
+        command.args(["run", &format!("--seeds={seeds}")]);
         command
             .args(arguments)
             .arg("--out")

@@ -2,6 +2,7 @@
 
 mod command;
 mod congestion;
+mod fade;
 mod fleet;
 mod instructions;
 mod local;
@@ -20,6 +21,7 @@ pub(crate) const ALL: &[Table] = &[
     lossy::LOSS,
     lossy::MESSAGES,
     lossy::DATA_LOSS,
+    fade::TABLE,
     congestion::DIFFICULT,
     congestion::COMPETITION,
     command::SHARED,

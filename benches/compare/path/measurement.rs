@@ -15,7 +15,7 @@ use crate::serve::{Progress, Transfer};
 /// The metric that counts how often the emulator fell behind.
 pub(crate) const OVERRUNS: &str = "Emulator overruns";
 
-pub(crate) type Metrics = BTreeMap<&'static str, f64>;
+pub(crate) type Metrics = BTreeMap<String, f64>;
 
 /// Runs `work` on a link with the emulator's `options`.
 pub(crate) fn measure(work: &Work, options: &[String], certificate: &Path) -> io::Result<Metrics> {
@@ -37,7 +37,8 @@ pub(crate) fn measure(work: &Work, options: &[String], certificate: &Path) -> io
     let late = || io::Error::other(format!("no result within {limit} s"));
     let first = || lines.first().ok_or_else(late);
     let overflowed = link.drop_queue as f64;
-    let mut metrics = Metrics::from([
+    let mut timeline = Metrics::new();
+    let mut metrics = BTreeMap::from([
         ("Median queuing, ms", link.queue_p50_us as f64 / 1e3),
         ("p95 queuing, ms", link.queue_p95_us as f64 / 1e3),
         ("Overflowed packets", overflowed),
@@ -58,6 +59,12 @@ pub(crate) fn measure(work: &Work, options: &[String], certificate: &Path) -> io
         Work::Goodput { from, until, .. } => {
             metrics.insert("Mbit/s", goodput(&lines, from, until)?);
         }
+        Work::Timeline { until, .. } => {
+            for second in 1..=until {
+                let rate = goodput(&lines, second - 1, second)?;
+                timeline.insert(format!("Mbit/s in second {second}"), rate);
+            }
+        }
         Work::Transfer { limit, .. } => {
             metrics.insert("Seconds", transfer_time(&lines, limit as f64)?);
         }
@@ -74,7 +81,8 @@ pub(crate) fn measure(work: &Work, options: &[String], certificate: &Path) -> io
             ]);
         }
     }
-    Ok(metrics)
+    let named = metrics.into_iter().map(|(name, it)| (name.to_owned(), it));
+    Ok(named.chain(timeline).collect())
 }
 
 /// Returns the goodput in Mbit/s between two seconds, from the server's lines of [`Progress`].
@@ -107,7 +115,7 @@ fn transfer_time(lines: &[String], limit: f64) -> io::Result<f64> {
 
 fn server_arguments(work: &Work) -> Vec<String> {
     let mut arguments = Vec::new();
-    if let Work::Goodput { .. } = work {
+    if let Work::Goodput { .. } | Work::Timeline { .. } = work {
         arguments.push("--progress".to_owned());
     }
     if let [stack] = work.stacks() {
@@ -133,7 +141,7 @@ fn client_arguments(work: &Work) -> (Vec<String>, u64) {
             (arguments, until + 60)
         }
         // The time limit ends this flow.
-        Work::Goodput { stack, until, .. } => {
+        Work::Goodput { stack, until, .. } | Work::Timeline { stack, until } => {
             let duration = format!("--until={}", until + 10);
             (
                 vec!["flows".to_owned(), stack.to_string(), duration],

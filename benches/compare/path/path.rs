@@ -42,7 +42,18 @@ pub(crate) struct Path {
     pub(crate) jitter: f64,
     /// The mean length of a loss burst, or 0 if losses are independent.
     pub(crate) burst: u32,
+    pub(crate) fade: Option<Fade>,
     pub(crate) seed: u64,
+}
+
+/// A period in which the path loses more of the packets to the server.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Fade {
+    /// Its start and its end, in seconds after the server starts.
+    pub(crate) from: u64,
+    pub(crate) until: u64,
+    /// The additional loss in percent.
+    pub(crate) loss: f64,
 }
 
 /// The directions of a path that lose packets.
@@ -64,6 +75,7 @@ impl Path {
             queue,
             jitter: 0.0,
             burst: 0,
+            fade: None,
             seed: 1,
         }
     }
@@ -89,6 +101,9 @@ impl fmt::Display for Path {
         }
         if self.burst > 0 {
             write!(f, " in bursts of {}", self.burst)?;
+        }
+        if let Some(Fade { from, until, loss }) = self.fade {
+            write!(f, ", {loss}% fade from {from} to {until} s")?;
         }
         Ok(())
     }
@@ -199,6 +214,9 @@ impl Path {
         }
         if self.burst > 0 {
             options.extend(["--loss-burst".to_owned(), self.burst.to_string()]);
+        }
+        if let Some(Fade { from, until, loss }) = self.fade {
+            options.push(format!("--up-fade={from}s+{}s:{loss}%", until - from));
         }
         options
     }

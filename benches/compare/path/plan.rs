@@ -30,6 +30,8 @@ pub(crate) enum Work {
     /// One flow, measured by what the server reads between two seconds. A flow that stalls has a
     /// result too.
     Goodput { stack: Stack, from: u64, until: u64 },
+    /// One flow, measured by what the server reads in each second up to `until`.
+    Timeline { stack: Stack, until: u64 },
     /// One connect and upload. It is stopped after `limit` seconds, and then counts with that time.
     Transfer {
         stack: Stack,
@@ -71,7 +73,9 @@ impl Task {
     /// Returns the case of its records: the path, and any size or messages.
     pub(crate) fn case(&self) -> String {
         match &self.work {
-            Work::Flows { .. } | Work::Goodput { .. } => self.path.to_string(),
+            Work::Flows { .. } | Work::Goodput { .. } | Work::Timeline { .. } => {
+                self.path.to_string()
+            }
             Work::Transfer { megabytes, .. } => format!("{}; {megabytes} MB", self.path),
             Work::Latency {
                 reply,
@@ -97,6 +101,7 @@ impl Work {
         match self {
             Work::Flows { stacks, .. } => stacks,
             Work::Goodput { stack, .. }
+            | Work::Timeline { stack, .. }
             | Work::Transfer { stack, .. }
             | Work::Latency { stack, .. } => std::slice::from_ref(stack),
         }

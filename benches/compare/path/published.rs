@@ -3,7 +3,7 @@
 use aqueduct_testkit::random::Random;
 
 use crate::latency::Reply::{self, Echo, Response};
-use crate::path::{Directions, Path};
+use crate::path::{Directions, Fade, Path};
 use crate::plan::{START, Task, Work, shared, stack};
 
 /// The encrypted transports. The last two back off on every loss.
@@ -98,6 +98,28 @@ pub(crate) fn data_loss(seconds: u64) -> Vec<Task> {
     [uploads.concat(), latencies(&workloads, 2 * seconds)].concat()
 }
 
+/// Returns the goodput of each second of an upload, until ten seconds after a fade.
+pub(crate) fn fade() -> Vec<Task> {
+    let fade = Fade {
+        from: 8,
+        until: 13,
+        loss: 60.0,
+    };
+    let path = Path {
+        lossy: Directions::ToServer,
+        fade: Some(fade),
+        ..Path::new(5.0, 90.0, 3.0, 1.0)
+    };
+    let task = |name: &&str| Task {
+        path,
+        work: Work::Timeline {
+            stack: stack(name),
+            until: fade.until + 10,
+        },
+    };
+    ENCRYPTED[..3].iter().map(task).collect()
+}
+
 /// Each workload has a path, a kind of reply, its bytes, its interval in ms, and the stacks.
 fn latencies(workloads: &[(Path, Reply, u64, u64, &[&str])], seconds: u64) -> Vec<Task> {
     let mut tasks = Vec::new();
@@ -169,6 +191,7 @@ pub(crate) fn drawn(seed: u64, seconds: u64) -> Vec<Task> {
         queue: round(log_uniform(3, 0.1, 10.0).max(1.1 * two_packets)),
         jitter: round(rtt * uniform(4)),
         burst: log_uniform(5, 1.0, 15.0).round() as u32,
+        fade: None,
         seed,
     };
     goodputs(path, &PLAINTEXT, seconds / 4, seconds)

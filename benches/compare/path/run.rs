@@ -32,6 +32,8 @@ pub(crate) enum Plan {
     Messages,
     /// Goodput and latency when only the data is lost; messages run for twice the duration
     DataLoss,
+    /// An upload that passes five seconds of heavy loss; it always runs for 23 s
+    Fade,
     /// Jitter, short queues, heavy loss and fast paths
     Difficult,
     /// One flow beside kernel CUBIC
@@ -48,6 +50,7 @@ impl Plan {
             Plan::Transfers => published::transfers(seconds),
             Plan::Messages => published::messages(seconds),
             Plan::DataLoss => published::data_loss(seconds),
+            Plan::Fade => published::fade(),
             Plan::Difficult => published::difficult(seconds),
             Plan::Competition => published::competition(seconds),
             Plan::Drawn => published::drawn(seed, seconds),

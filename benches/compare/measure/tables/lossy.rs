@@ -10,7 +10,7 @@ use crate::table::{Part, Table};
 
 /// A transport's name in `benches/compare/path`, and its label.
 type Stack = (&'static str, &'static str);
-const STACKS: [Stack; 6] = [
+pub(super) const STACKS: [Stack; 6] = [
     ("aqueduct:secure", "aqueduct"),
     ("tls:bbr", "TLS on TCP, BBR"),
     ("quinn:bbr", "quinn, BBR"),
