@@ -23,6 +23,7 @@ pub(super) const TABLE: Table = Table {
 /// The outcome of a fade varies widely, so it has more seeds than the other paths.
 const SEEDS: u64 = 8;
 const CASE: &str = "5 Mbit/s, 90 ms, 1 BDP, 3% loss to the server, 60% fade from 8 to 13 s";
+const OVERFLOW: &str = "Overflow, %";
 /// The periods of the table, in seconds.
 const BEFORE: Range<usize> = 5..8;
 const DURING: Range<usize> = 8..13;
@@ -36,6 +37,8 @@ fn fade(results: &Results) -> Outcome<Vec<Part>> {
         let figures = timelines.each_ref().map(|it| figure(it));
         row(label, Higher.rank(&figures, |it| format!("{it:.2}")))
     };
+    let [a, b, c] = [ours, tcp, quinn].map(|it| results.figure_of(SEEDS, CASE, it.0, OVERFLOW));
+    let overflows = [a?, b?, c?].map(|it| format!("{it:.1}"));
     let rows = [
         ranked("Mbit/s in the 3 s before", |it| mean(&it[BEFORE])),
         ranked("Mbit/s during the fade", |it| mean(&it[DURING])),
@@ -43,6 +46,7 @@ fn fade(results: &Results) -> Outcome<Vec<Part>> {
         ranked("Share regained", |it| {
             mean(&it[AFTER]).over(&mean(&it[BEFORE]))
         }),
+        row(OVERFLOW, overflows),
     ];
     let medians = timelines.map(|it| it.iter().map(Figure::median).collect());
     let lines = [ours.1, tcp.1, quinn.1].into_iter().zip(medians).collect();
