@@ -140,8 +140,8 @@ mod tests {
                 (1..=3).try_for_each(|it| records.add(&path.to_string(), stack, it, metrics))?;
             }
         }
-        let means = "| *As recorded, mean* | **0.90** | 0.50 | 1.00 | 3.00 |\n\
-                     | *With added loss, mean* | **0.90** | 0.50 | 0.50 | 3.00 |\n";
+        let means = "| *As recorded, mean* | 0.90, worse | 0.50 | 1.00 | 3.00 |\n\
+                     | *With added loss, mean* | 0.90, worse | 0.50 | 0.50 | 3.00 |\n";
         assert!(matches!(&render()?[0], Part::Table(table) if table.ends_with(means)));
         Ok(())
     }
