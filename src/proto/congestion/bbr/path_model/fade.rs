@@ -16,7 +16,7 @@
 //! Tests: `rate_returns_within_seconds_of_a_fade`, `link_stays_full_during_a_fade`,
 //! `flows_behind_a_policer_send_little_more_than_it_passes`.
 
-use std::mem::take;
+use std::mem::{replace, take};
 
 use serde::{Deserialize, Serialize};
 
@@ -40,10 +40,13 @@ const RANDOM_MIN: f64 = 0.3;
 /// policer lose more for seconds, however slowly each of them sends.
 const SLOWED_MAX: f64 = 0.62;
 /// The flow has slowed down enough when it sends one of these fractions of the fade's best delivery
-/// rate. The first applies after a second of light loss, and each change of the loss moves on by one.
-const SLOWED: [f64; 3] = [0.5, 0.25, 0.125];
-/// A new flow has seen no light loss, and starts with this index.
+/// rate. Each change of the loss moves on by one, and each second of light loss moves back by one.
+const SLOWED: [f64; 4] = [0.5, 0.25, 0.125, 0.0625];
+/// The index of a new flow, and the least index after loss has proved random. It can rise beyond
+/// the last fraction, so that a policer's rare seconds of light loss do not lower it.
 const FIRST_DOUBT: usize = 1;
+const AFTER_FINDING: usize = 2;
+const DOUBT_MAX: usize = 8;
 /// Lost ACKs are evidence if they have this many gaps, and this fraction of the data's loss rate.
 const ACK_GAPS_MIN: f64 = 4.0;
 const ACK_LOSS_MIN: f64 = 0.7;
@@ -98,6 +101,8 @@ struct Fade {
     missing: f64,
     /// The round trips in which they did not.
     relief: Span,
+    /// Whether the latest sample did not belong to the fade.
+    has_outlier: bool,
 }
 
 impl Fade {
@@ -124,6 +129,12 @@ impl Fade {
         let loss = self.data.rate();
         let variance = loss * (1.0 - loss) * mtu * (1.0 / sample.all + 1.0 / self.data.all);
         (sample.rate() - loss) / variance.sqrt()
+    }
+
+    /// Returns whether the fade outlasts a sample that does not belong to it. A long fade outlasts one,
+    /// because a flow that slows down abruptly detects the losses of its earlier flight late.
+    fn excuses(&mut self, sample: Tally) -> bool {
+        !replace(&mut self.has_outlier, true) && self.data.all > 2.0 * sample.all
     }
 
     fn loses_as_many_acks(&self) -> bool {
@@ -180,14 +191,16 @@ impl FadeDetector {
         let excess = self.fade.as_ref().map(|it| it.excess(sample.data, mtu));
         let is_similar = excess.is_some_and(|it| it.abs() <= SIMILAR_DEVIATIONS);
         if !is_similar {
-            self.doubt = self.doubt.saturating_add(excess.is_some().into());
+            self.doubt = (self.doubt + usize::from(excess.is_some())).min(DOUBT_MAX);
             // Lighter loss may be the end of the fade, which must still be found.
-            if sample.data.rate() < FADE_MIN {
+            let is_outlier = (self.fade.as_mut()).is_some_and(|it| it.excuses(sample.data));
+            if is_outlier || sample.data.rate() < FADE_MIN {
                 return None;
             }
             self.fade = None;
         }
         let fade = self.fade.get_or_insert_default();
+        fade.has_outlier = false;
         fade.data.add(sample.data, MEMORY_PACKETS * mtu);
         fade.acks.add(acks, MEMORY_PACKETS);
         fade.best_rate = fade.best_rate.max(sample.delivery_rate());
@@ -204,7 +217,7 @@ impl FadeDetector {
         {
             return None;
         }
-        self.doubt = SLOWED.len();
+        self.doubt = self.doubt.max(AFTER_FINDING);
         Some(Finding::Random {
             data: fade.data,
             acks: fade.acks,
@@ -218,7 +231,7 @@ impl FadeDetector {
         }
         let usual = take(&mut self.usual);
         if usual.data.rate() < LIGHT_MAX {
-            self.doubt = 0;
+            self.doubt = self.doubt.saturating_sub(1);
         }
         if usual.data.rate() < FADE_MIN && self.fade.is_none() {
             self.usual_rate = usual.delivery_rate();
@@ -230,7 +243,7 @@ impl FadeDetector {
         let is_slow = fade.relief.sending_rate() < slow;
         *self = FadeDetector {
             usual_rate: if is_slow { 0.0 } else { self.usual_rate },
-            doubt: self.doubt.saturating_add(1),
+            doubt: (self.doubt + 1).min(DOUBT_MAX),
             ..FadeDetector::new()
         };
         match is_slow {
