@@ -27,12 +27,13 @@ const THERE: &str = "10.77.0.2:7000";
 
 type Role = fn(&Mode);
 
-const SCENES: [(&str, Role); 7] = [
+const SCENES: [(&str, Role); 8] = [
     ("server_rejects", server_rejects),
     ("client_rejects", client_rejects),
     ("killed_client", killed_client),
     ("closed_port", closed_port),
     ("closed_ports_with_fallback", closed_ports_with_fallback),
+    ("closed_port_after_silence", closed_port_after_silence),
     ("restarted_server", restarted_server),
     ("one_rejected_flow", one_rejected_flow),
 ];
@@ -132,6 +133,19 @@ fn closed_port(mode: &Mode) {
 
 fn closed_ports_with_fallback(mode: &Mode) {
     expect_refusals(mode.config().with_tcp(TcpMode::Fallback));
+}
+
+/// Only a further port of the connect gets the refusal, as happens when the host limits their rate.
+fn closed_port_after_silence(mode: &Mode) {
+    let link = enter_link();
+    let rules =
+        "udp dport 7000 numgen inc mod 1000 == 0 add @first { udp sport }; udp sport @first drop";
+    let set = "set first { type inet_service; flags dynamic; }";
+    let chain = format!("chain c {{ type filter hook input priority 0; {rules}; }}");
+    shell(&link, 1, &format!("nft 'table ip t {{ {set}; {chain}; }}'"));
+    let config = mode.config().with_connect_timeout(Duration::from_secs(10));
+    let error = Stream::connect_with(THERE, &config).expect_err("a closed port");
+    assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
 }
 
 fn expect_refusals(config: Config) {

@@ -246,7 +246,8 @@ impl<W> UdpIo<W> {
 
     /// Takes one ICMP error off the socket's queue.
     pub(crate) fn receive_error(&self, into: &mut Receiver) -> Option<IcmpReport> {
-        self.read_socket().as_ref()?.next_error(into)
+        let report = self.read_socket().as_ref()?.next_error(into);
+        report.or_else(|| self.receive_error_on_secondary(into))
     }
 
     /// Returns about how many datagrams the kernel has dropped because the receive buffer was full.

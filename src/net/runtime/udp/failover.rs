@@ -12,11 +12,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
 use aqueduct_proto::connection::{Carriers, SearchBudget, Trial, TrialError};
-use aqueduct_proto::wire::{Batch, Transmit};
+use aqueduct_proto::wire::{self, Batch, Kind, Transmit};
 
 use super::UdpIo;
 use super::secondary::{Permit, source_toward};
-use crate::runtime::sys::socket::{Receiver, RecvBatch, Socket, SocketOptions, is_icmp_error};
+use crate::runtime::sys::socket::{
+    Icmp, IcmpReport, Receiver, RecvBatch, Socket, SocketOptions, is_icmp_error,
+};
 use crate::runtime::sys::{Interest, Registry, lock};
 
 /// The most ICMP errors that one receive call skips. A trial sends three packets, so more are forged.
@@ -202,6 +204,20 @@ impl<W> UdpIo<W> {
             it.receiving = number;
             Some(batch)
         })
+    }
+
+    /// Takes one ICMP error from any secondary socket, and clears it unless a port has refused a SYN.
+    /// A host limits the rate of its refusals, so the socket in use may never get one.
+    pub(super) fn receive_error_on_secondary(&self, into: &mut Receiver) -> Option<IcmpReport> {
+        let mut report = self.with_secondaries(|it| {
+            (it.secondaries.iter()).find_map(|it| it.socket.receive_error(into))
+        })?;
+        let is_syn = matches!(
+            wire::quoted(into.bytes(report.quoted)),
+            Some((Kind::Syn, ..))
+        );
+        report.error = (report.error).filter(|it| is_syn && matches!(it, Icmp::PortUnreachable));
+        Some(report)
     }
 
     /// Whether the secondary socket leads to this address. Another thread may have opened a new
