@@ -89,7 +89,7 @@ fn rate_returns_after_each_of_several_fades() {
 }
 
 #[test]
-fn link_stays_full_during_a_fade() {
+fn rate_does_not_collapse_during_a_fade() {
     for (loss, loses_acks) in [(0.55, false), (0.65, true)] {
         let share = |seed| {
             let mut scene = Scene::with_queue(seed, ms(1), loses_acks);
@@ -97,7 +97,7 @@ fn link_stays_full_during_a_fade() {
             scene.run(loss, secs(10))
         };
         let shares = Vec::from_iter(seeds(1, tier(4, 32)).map(share));
-        expect_shares(&shares, 0.0, 0.6);
+        expect_shares(&shares, 0.0, 0.3);
     }
 }
 

@@ -13,7 +13,7 @@
 //! waste of a Startup. Its loss keeps changing, so each change calls for stronger evidence. The
 //! earlier rate also justifies only one Startup.
 //!
-//! Tests: `rate_returns_within_seconds_of_a_fade`, `link_stays_full_during_a_fade`,
+//! Tests: `rate_returns_within_seconds_of_a_fade`, `rate_does_not_collapse_during_a_fade`,
 //! `flows_behind_a_policer_send_little_more_than_it_passes`.
 
 use std::mem::{replace, take};
@@ -101,19 +101,22 @@ struct Fade {
     missing: f64,
     /// The round trips in which they did not.
     relief: Span,
+    /// Whether something other than loss set the rate in one of them.
+    has_paused: bool,
     /// Whether the latest sample did not belong to the fade.
     has_outlier: bool,
 }
 
 impl Fade {
     /// Records a round trip, and returns whether the fade has ended.
-    fn has_ended(&mut self, round: &Round, mtu: f64) -> bool {
+    fn has_ended(&mut self, round: &Round, is_held_back: bool, mtu: f64) -> bool {
         let loss = self.data.rate();
         let missing = loss * round.tally.all - LOSS_WEIGHT * round.tally.lost;
         self.missing = (self.missing + missing / mtu).max(0.0);
-        match self.missing > 0.0 {
-            true => self.relief.add(round),
-            false => self.relief = Span::default(),
+        self.relief.add(round);
+        self.has_paused |= !is_held_back;
+        if self.missing <= 0.0 {
+            (self.relief, self.has_paused) = Default::default();
         }
         self.missing > MISSING_LOSSES * self.burstiness(mtu)
     }
@@ -179,7 +182,10 @@ impl FadeDetector {
     ) -> Option<Finding> {
         let mtu = float(mtu);
         self.measure_usual_rate(round, mtu);
-        if let Some(fade) = self.fade.take_if(|it| it.has_ended(round, mtu)) {
+        if let Some(fade) = self
+            .fade
+            .take_if(|it| it.has_ended(round, is_held_back, mtu))
+        {
             return self.end(&fade);
         }
         self.sample.add(round);
@@ -240,7 +246,9 @@ impl FadeDetector {
 
     fn end(&mut self, fade: &Fade) -> Option<Finding> {
         let slow = (LEFT_SLOW * self.usual_rate).max(slowed(self.doubt) * fade.best_rate);
-        let is_slow = fade.relief.sending_rate() < slow;
+        // A policer's bucket fills while the application pauses, which also ends the loss.
+        // Test: `policer_that_lets_a_queue_build_is_not_taken_for_heavier_random_loss`.
+        let is_slow = fade.relief.sending_rate() < slow && !fade.has_paused;
         *self = FadeDetector {
             usual_rate: if is_slow { 0.0 } else { self.usual_rate },
             doubt: (self.doubt + 1).min(DOUBT_MAX),
