@@ -114,6 +114,9 @@ pub use aqueduct_proto::{
 };
 #[doc(inline)]
 pub use aqueduct_proto::{config, error};
+// The examples of 0.4.0 use these paths. The reference lists the modules in `protocol`.
+#[doc(hidden)]
+pub use aqueduct_proto::{congestion, connection, crypto, drive, endpoint, limits, time, wire};
 #[cfg(feature = "raft")]
 #[doc(inline)]
 pub use aqueduct_raft as raft;

@@ -87,8 +87,6 @@ step_upgrade() {
 
 # Applies the changelog's upgrade steps to the release's programs in the current directory.
 take_upgrade_steps() {
-    local modules='congestion|connection|crypto|drive|endpoint|limits|time|wire'
-    find examples -name '*.rs' -exec sed -i -E "s/\baqueduct::($modules)::/aqueduct::protocol::\1::/" {} +
     sed -i -zE 's/CallOptions \{\s*timeout: Some\(([^\n]*)\),[^}]*\}/CallOptions::default().with_timeout(\1)/' examples/calls.rs
 }
 
