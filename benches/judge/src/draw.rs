@@ -115,11 +115,7 @@ impl Kind {
             Kind::Wireless => draft.set_wireless(),
             Kind::HeavyLoss => draft.set_heavy_loss(),
             Kind::Fade => draft.add_fade(),
-            Kind::FadePolicer => {
-                draft.add_policer();
-                draft.add_fade();
-                draft.set_streams(1);
-            }
+            Kind::FadePolicer => draft.set_faded_policer(),
             Kind::FadeNeighbors => {
                 draft.add_fade();
                 draft.add_neighbors();
@@ -370,6 +366,12 @@ impl Draft {
             time: Duration::from_secs_f64(seconds),
         });
         self.scenario.label += &format!(", fade of {heavy:.2} for {seconds:.1} s");
+    }
+
+    fn set_faded_policer(&mut self) {
+        self.add_policer();
+        self.add_fade();
+        self.set_streams(1);
     }
 
     fn add_policer(&mut self) {
