@@ -638,7 +638,7 @@ impl Config {
     /// | 20 kB | About 1.4 |
     /// | 1 MB or more | About 1.15, and less for a transfer of many round trips |
     ///
-    /// Repair pauses above 15% loss, or above 45% if the loss is known to be random. Outages do not
+    /// Repair pauses above 15% loss, or above 45% if ACKs are lost as often as data. Outages do not
     /// count. It also pauses while the path is congested. A new connection starts from the loss that
     /// earlier ones to the same peer have seen, so its handshake and first request are protected too.
     #[must_use]

@@ -305,7 +305,7 @@ impl Recovery {
         self.losses.rate().get()
     }
 
-    /// Returns the highest rate of random loss for which the controller has evidence.
+    /// Returns the highest rate of random loss for which lost ACKs are evidence.
     pub(crate) fn random_loss(&self) -> f64 {
         self.control.controller().random_loss()
     }

@@ -97,7 +97,7 @@ impl Algorithm {
         matches!(self, Algorithm::Bbr(bbr) if bbr.is_path_lossy())
     }
 
-    /// Returns the highest rate of random loss for which the controller has evidence.
+    /// Returns the highest rate of random loss for which lost ACKs are evidence.
     pub(crate) fn random_loss(&self) -> f64 {
         match self {
             Algorithm::Bbr(bbr) => bbr.random_loss(),

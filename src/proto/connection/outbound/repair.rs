@@ -3,7 +3,7 @@
 //! Repair packets are numbered and congestion-controlled like any others. A packet whose data was
 //! recovered stays unacknowledged, so its loss still reaches the congestion controller (RFC 9265).
 //!
-//! They stop above 15% loss, unless the congestion controller knows that loss to be random. They stop
+//! They stop above 15% loss, unless ACKs are lost as often, which shows that loss to be random. They stop
 //! if they are lost twice as often as packets on average, which is the sign of a policer. They also stop
 //! while more packets are late by a whole RTT than are lost, because the link's pauses then set the tail
 //! latency.

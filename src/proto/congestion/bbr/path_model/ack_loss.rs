@@ -47,6 +47,14 @@ impl AckLoss {
         }
     }
 
+    /// Forgets the lost ACKs, but not that they have failed to explain the loss of data.
+    pub(super) fn forgotten(&self) -> Self {
+        AckLoss {
+            ignored_for: self.ignored_for,
+            ..AckLoss::default()
+        }
+    }
+
     /// Returns the ACKs of the round trip that has just ended.
     pub(super) fn end_round(&mut self) -> Tally {
         std::mem::take(&mut self.round)
