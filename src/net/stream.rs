@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aqueduct_proto::config::{Config, EndpointConfig, TIMEOUT_MAX, TIMEOUT_MIN};
@@ -236,11 +237,8 @@ impl Stream {
     /// Resets the connection and discards undelivered data.
     ///
     /// The peer sees `code` in [`Info::reset_code`]. Pass 0, or a code of your own from 256 on.
-    ///
-    /// # Panics
-    /// The protocol reserves the codes from 1 to 255. As with an integer overflow, such a code panics
-    /// in a debug build. A release build logs a warning, and sends 0.
-    #[track_caller]
+    /// The protocol reserves the codes from 1 to 255, so they are sent as 0. The first such call of a
+    /// process logs a warning.
     pub fn abort(&self, code: u16) {
         let code = application_code(code);
         self.conn().with(|state, _| state.connection().abort(code));
@@ -386,16 +384,12 @@ pub(super) fn connect_error(error: ConnectError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }
 
-/// Converts the argument of [`Stream::abort`]. A release build must not panic, because a proxy may
-/// pass on a code that it has got from a peer.
-#[track_caller]
+/// Converts the argument of [`Stream::abort`]. A proxy may pass on a code that it has got from a peer,
+/// so a reserved one must neither panic nor fill the log.
 pub(super) fn application_code(code: u16) -> ResetCode {
+    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
     let sent = ResetCode::from_application(code);
-    debug_assert!(
-        sent.get() == code,
-        "reset code {code} is reserved; use 0, or 256 and above"
-    );
-    if sent.get() != code {
+    if sent.get() != code && !HAS_WARNED.swap(true, Ordering::Relaxed) {
         aqueduct_proto::log!(
             WARN,
             code,
@@ -466,17 +460,5 @@ impl fmt::Debug for Stream {
             .field("local", &self.conn().local)
             .field("peer", &self.conn().peer)
             .finish_non_exhaustive()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    #[cfg_attr(debug_assertions, should_panic(expected = "reset code 3 is reserved"))]
-    fn reserved_abort_code_panics_or_is_sent_as_zero() {
-        assert_eq!([0, 256].map(|it| application_code(it).get()), [0, 256]);
-        assert_eq!(application_code(3), ResetCode::ABORTED);
     }
 }

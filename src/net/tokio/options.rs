@@ -146,10 +146,7 @@ impl Stream {
     /// Resets the connection and discards undelivered data.
     ///
     /// The peer sees `code` in [`Info::reset_code`]. Pass 0, or a code of your own from 256 on.
-    ///
-    /// # Panics
-    /// As [`crate::Stream::abort`].
-    #[track_caller]
+    /// The codes in between are reserved, and are sent as 0.
     pub fn abort(&self, code: u16) {
         self.blocking().abort(code);
     }

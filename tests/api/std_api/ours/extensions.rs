@@ -114,6 +114,23 @@ fn row_03_reset_error_names_peer_and_code() {
     });
 }
 
+/// The peer chooses that code, so it must cause no panic.
+#[test]
+fn a_proxy_may_pass_on_a_reserved_reset_code() {
+    each_ip(|addr| {
+        let ((mut upstream, server), (mut client, downstream)) = (pair(addr), pair(addr));
+        upstream.write_all(b"unread").expect("it is open");
+        server.peek(&mut [0]).expect("the data arrives");
+        drop(server);
+        upstream.read(&mut [0]).expect_err("a reset");
+        let code = upstream.info().reset_code.expect("the peer's code");
+        assert!((1..256).contains(&code), "{code}");
+        downstream.abort(code);
+        client.read(&mut [0]).expect_err("a reset");
+        assert_eq!(client.info().reset_code, Some(0));
+    });
+}
+
 #[test]
 fn abort_wakes_a_blocked_local_reader() {
     each_ip(|addr| {
