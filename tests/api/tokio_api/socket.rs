@@ -154,6 +154,20 @@ fn socket_misuse_fails_with_invalid_input() {
     });
 }
 
+#[test]
+fn buffer_sizes_replace_the_maxima_of_an_earlier_config() {
+    in_each_flavor(|| async {
+        let config = Config::new()
+            .with_send_buffer_max(2 << 20)
+            .with_receive_window_max(2 << 20);
+        let socket = bound(any_port());
+        socket.set_config(&config).unwrap();
+        socket.set_send_buffer_size(4 << 20).unwrap();
+        socket.set_recv_buffer_size(4 << 20).unwrap();
+        socket.listen(8).expect("each size is its own maximum");
+    });
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn consecutive_sockets_get_distinct_ports() {

@@ -68,7 +68,8 @@ impl Socket {
     /// # Errors
     /// Never fails.
     pub fn set_send_buffer_size(&self, size: u32) -> io::Result<()> {
-        self.configure(|config| config.with_send_buffer(granted(size) as usize))
+        let bytes = granted(size) as usize;
+        self.configure(|config| config.with_send_buffer(bytes).with_send_buffer_max(bytes))
     }
 
     /// Returns the initial size of each stream's send buffer, in bytes.
@@ -86,7 +87,8 @@ impl Socket {
     /// # Errors
     /// Never fails.
     pub fn set_recv_buffer_size(&self, size: u32) -> io::Result<()> {
-        self.configure(|config| config.with_receive_window(granted(size)))
+        let bytes = granted(size);
+        self.configure(|it| it.with_receive_window(bytes).with_receive_window_max(bytes))
     }
 
     /// Returns each stream's initial receive window, in bytes.
