@@ -36,10 +36,9 @@
 //! Computing takes no time, except that a host whose tasks never wait gets 1,024 polls for each millisecond.
 //! As on tokio's paused clock, a sleep of zero at a whole millisecond does not wait, so a loop of those is slow to simulate.
 //!
-//! Virtual time stands still while `spawn_blocking` or `tokio::fs` works, however many jobs follow
-//! each other. One job that takes over a second of real time fails the run.
-//! [`World::set_blocking_wait`] changes that limit, or makes time ignore blocking work, as it
-//! ignores other threads.
+//! Virtual time stands still while `spawn_blocking` or `tokio::fs` works. The run fails if that lasts
+//! for 30 s of real time at one instant. [`World::set_blocking_wait`] changes that limit, or makes
+//! time ignore blocking work, as it ignores other threads.
 //!
 //! # What a seed does not control
 //!
@@ -64,7 +63,6 @@
 //! * A task may wait for a signal on the first 16 hosts that run one. The world sends none.
 
 mod addresses;
-mod blocking;
 mod listener;
 mod log;
 mod network;

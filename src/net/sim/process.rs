@@ -19,7 +19,6 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::blocking::Activity;
 use super::log;
 
 /// The most times that a host polls its tasks without time passing.
@@ -38,8 +37,6 @@ thread_local! {
 #[derive(Default)]
 struct Threads {
     count: AtomicUsize,
-    /// How often one has started or ended.
-    events: AtomicUsize,
     /// The time and the host at the start of the newest thread.
     stamp: Mutex<log::Stamp>,
     /// The last panic of the process.
@@ -59,8 +56,6 @@ pub(super) struct Process {
     runtime: Option<LocalRuntime>,
     clock: Clock,
     threads: Arc<Threads>,
-    /// How often its tasks have run.
-    runs: u64,
     /// Whether blocking work has kept the clock from catching up.
     pub(super) is_behind: bool,
     /// Whether time waits for its blocking work.
@@ -112,17 +107,13 @@ impl Process {
         // Unlike `on_thread_start`, this is called before `spawn_blocking` returns.
         builder.thread_name_fn(move || {
             *spawned.stamp.lock().expect("no holder panics") = log::stamp();
-            spawned.events.fetch_add(1, SeqCst);
             format!("blocking-{}", spawned.count.fetch_add(1, SeqCst))
         });
         builder.on_thread_start(move || {
             log::set_stamp(started.stamp.lock().expect("no holder panics").clone());
             CURRENT.set(Some(started.clone()));
         });
-        builder.on_thread_stop(move || {
-            ended.events.fetch_add(1, SeqCst);
-            ended.count.fetch_sub(1, SeqCst);
-        });
+        builder.on_thread_stop(move || _ = ended.count.fetch_sub(1, SeqCst));
         builder.thread_keep_alive(Duration::ZERO);
         let on_unpark = Arc::<Mutex<Option<Waker>>>::default();
         let waiting = on_unpark.clone();
@@ -142,7 +133,6 @@ impl Process {
             runtime: Some(runtime),
             clock,
             threads,
-            runs: 0,
             is_behind: false,
             awaits_threads: true,
         })
@@ -242,13 +232,6 @@ impl Process {
         self.awaits_threads && self.threads.count.load(SeqCst) > 0
     }
 
-    pub(super) fn activity(&self) -> Activity {
-        Activity {
-            thread_events: self.threads.events.load(SeqCst),
-            runs: self.runs,
-        }
-    }
-
     /// Returns the least `zero` with which a later process's clock does not go back.
     pub(super) fn zero_after(&self, now: Time) -> Instant {
         self.clock.zero - (now.max(self.clock.idle_since) - self.clock.idle_since).min(TICK)
@@ -259,7 +242,6 @@ impl Process {
         CURRENT.set(Some(self.threads.clone()));
         let has_run = runtime.block_on(run(&mut self.clock));
         CURRENT.set(None);
-        self.runs += u64::from(has_run);
         self.threads
             .panic
             .lock()

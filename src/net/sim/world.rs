@@ -16,7 +16,6 @@ use aqueduct_sim::{HostId, Sim};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::blocking::JobTimer;
 use super::log;
 use super::network::Network;
 use super::process::{Process, Settings};
@@ -29,8 +28,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 const SIGNAL_HOSTS_MAX: usize = 16;
 /// How often the world checks whether blocking work has ended.
 const BLOCKING_POLL: Duration = Duration::from_micros(100);
-/// The default of [`World::set_blocking_wait`].
-const BLOCKING_WAIT: Duration = Duration::from_secs(1);
+/// The default of [`World::set_blocking_wait`]. It only turns a hang into a panic, so it leaves room for
+/// a busy host and a slow disk.
+const BLOCKING_WAIT: Duration = Duration::from_secs(30);
 
 type Program = Box<dyn Fn(&Process)>;
 
@@ -120,10 +120,11 @@ impl World {
         }
     }
 
-    /// Sets how much real time one job of `spawn_blocking` may take. The default is 1 s.
+    /// Sets for how much real time `spawn_blocking` may hold up one instant of virtual time. The
+    /// default is 30 s.
     ///
-    /// Virtual time stands still during each job. One that exceeds the limit may be waiting for
-    /// time to pass, so the run panics. Raise the limit for a long computation.
+    /// Work that exceeds the limit, in one job or in many, may be waiting for time to pass, so the run
+    /// panics. Raise the limit for a long computation.
     ///
     /// With a limit of zero, time does not wait for blocking work. Choose that for a worker that
     /// waits for jobs, or for an endless series of jobs without a sleep. While such work lasts, the
@@ -205,7 +206,7 @@ impl World {
     /// Runs the world for this much virtual time.
     ///
     /// # Panics
-    /// If a task panics, or a blocking job [takes too long](World::set_blocking_wait).
+    /// If a task panics, or blocking work [takes too long](World::set_blocking_wait).
     pub fn run_for(&mut self, time: Duration) {
         self.run_until(time, |_| false);
     }
@@ -213,7 +214,7 @@ impl World {
     /// Runs the world until `is_done` returns true. Returns false if `limit` passes first.
     ///
     /// # Panics
-    /// If a task panics, or a blocking job [takes too long](World::set_blocking_wait).
+    /// If a task panics, or blocking work [takes too long](World::set_blocking_wait).
     pub fn run_until(&mut self, limit: Duration, mut is_done: impl FnMut(&Sim) -> bool) -> bool {
         if self.zero.is_none() {
             self.set_clocks();
@@ -224,11 +225,8 @@ impl World {
             sim.has_ended_program() || !waiting.woken.is_empty() || !waiting.full.is_empty()
         };
         // Tasks, and the test itself, can wake another host through a shared channel.
-        let (mut has_run, mut jobs) = (true, BTreeMap::new());
+        let (mut has_run, mut blocked_since) = (true, None);
         loop {
-            if self.has_ended_program() {
-                jobs.clear();
-            }
             self.end_processes();
             for port in std::mem::take(&mut waiting.borrow_mut().full) {
                 self.set_port_listening(port, Listening::Full);
@@ -239,10 +237,10 @@ impl World {
                 continue;
             } else if is_done(self) {
                 return true;
-            } else if has_run && self.finds_work(&mut jobs) {
+            } else if has_run && self.finds_work(&mut blocked_since) {
                 continue;
             }
-            has_run = false;
+            (has_run, blocked_since) = (false, None);
             let look = self.looks.first().copied().filter(|it| it.0 <= end);
             let left = look.map_or(end, |it| it.0) - self.now();
             let is_interrupted = |sim: &Sim| {
@@ -281,7 +279,7 @@ impl World {
     }
 
     /// Returns whether something must happen before time may pass. Waits a moment for blocking work.
-    fn finds_work(&mut self, jobs: &mut BTreeMap<HostId, JobTimer>) -> bool {
+    fn finds_work(&mut self, blocked_since: &mut Option<Instant>) -> bool {
         let (now, waiting, mut blocked) = (self.now(), self.network().waiting.clone(), Vec::new());
         let woken = &mut waiting.borrow_mut().woken;
         let running = self
@@ -297,11 +295,11 @@ impl World {
                 woken.insert(id);
             }
         }
-        jobs.retain(|id, _| blocked.contains(id));
         if blocked.is_empty() {
             return !woken.is_empty();
         }
-        blocked.into_iter().for_each(|id| self.limit_job(id, jobs));
+        let waited = blocked_since.get_or_insert_with(Instant::now).elapsed();
+        (blocked.into_iter()).for_each(|id| self.limit_blocking(id, waited));
         if woken.is_empty() && !self.blocking_wait.is_zero() {
             #[expect(clippy::disallowed_methods, reason = "tokio tells neither event")]
             std::thread::sleep(BLOCKING_POLL);
@@ -310,18 +308,17 @@ impl World {
     }
 
     /// Applies [`World::set_blocking_wait`] to a host that has blocking work.
-    fn limit_job(&mut self, id: HostId, jobs: &mut BTreeMap<HostId, JobTimer>) {
+    fn limit_blocking(&mut self, id: HostId, waited: Duration) {
         let limit = self.blocking_wait;
         let process = self.hosts.get_mut(&id).and_then(|it| it.process.as_mut());
         let process = process.expect("only a process has blocking work");
         process.awaits_threads = !limit.is_zero();
-        let (activity, now) = (process.activity(), Instant::now());
-        let timer = jobs.entry(id).or_insert(JobTimer::new(activity, now));
-        if process.awaits_threads && timer.elapsed(activity, now) >= limit {
+        if process.awaits_threads && waited >= limit {
             let (seed, now, name) = (self.seed(), self.now(), self.name(id));
             panic!(
-                "seed {seed}: at {now:?}, a blocking job of host {name:?} has taken over {limit:?} of real \
-                 time; raise the limit with `World::set_blocking_wait`, or set it to zero if the job waits for tasks"
+                "seed {seed}: at {now:?}, the blocking work of host {name:?} has taken over {limit:?} of real \
+                 time; raise the limit with `World::set_blocking_wait`, or set it to zero if that work waits for \
+                 tasks or never ends"
             );
         }
     }

@@ -180,18 +180,32 @@ fn an_endless_series_of_blocking_work_needs_a_limit_of_zero() {
     finish(&mut world, task);
 }
 
-/// Together, the jobs take longer than the default limit.
+/// The last job stands for a sync on a busy host.
 #[test]
-fn the_limit_applies_to_each_blocking_job() {
+fn many_blocking_jobs_and_a_slow_one_take_no_time() {
     let (mut world, host, _) = two_hosts(seed(1), Link::new());
     let jobs = async {
-        for _ in 0..300 {
-            let job = || std::thread::park_timeout(5 * MILLISECOND);
+        for time in [MILLISECOND; 100].into_iter().chain([SECOND * 5 / 4]) {
+            let job = move || std::thread::park_timeout(time);
             spawn_blocking(job).await.unwrap();
         }
     };
     let finished = world.block_on(host, async { timeout(MILLISECOND, jobs).await });
     assert_eq!(finished, Ok(()));
+}
+
+#[test]
+#[should_panic(expected = "`World::set_blocking_wait`")]
+fn an_endless_series_of_blocking_jobs_fails_the_run() {
+    let (mut world, host, _) = two_hosts(seed(1), Link::new());
+    world.set_blocking_wait(SECOND / 2);
+    let begun = Instant::now();
+    world.block_on(host, async move {
+        // A thread outside the runtime reads the real clock.
+        let is_early = move || begun.elapsed() < BUSY_HOST / 4;
+        let job = move || std::thread::spawn(is_early).join().unwrap();
+        while spawn_blocking(job).await.unwrap() {}
+    });
 }
 
 #[test]
