@@ -98,3 +98,32 @@ fn exit_delivers_a_reset_behind_data() {
     receiver.finish().expect(130, "interrupted");
     assert!(start.elapsed() < Duration::from_secs(4));
 }
+
+/// A TCP connection to its own port would make it dial again, without end.
+#[test]
+fn tunnel_does_not_fall_back_to_its_own_listener() {
+    let (sandbox, target) = (Sandbox::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let mut free = free_addresses(8_000).filter(|it| TcpListener::bind(it).is_ok());
+    let (at, to) = (free.next().unwrap(), target.local_addr().unwrap());
+    let connect = |listen: &str, flags: &str| {
+        let (port, limit) = (at.port(), "--max-connections 8");
+        let command = format!("tunnel connect {at} --listen {listen}:{port} {limit} {flags}");
+        sandbox.serve(&command).0
+    };
+    for (listen, flags, cause) in [
+        ("127.0.0.1", "--insecure", "refused"),
+        ("0.0.0.0", "--insecure", "refused"),
+        ("127.0.0.1", "--insecure --tcp-only", "own --listen"),
+    ] {
+        let client = connect(listen, flags);
+        let line = client.wait_for("cannot connect");
+        assert!(line.contains("warning: ") && line.contains(cause), "{line}");
+        client.signal("TERM");
+        client.finish().expect_without(0, "cannot connect");
+    }
+    // The server may have the UDP port of that number.
+    let _server = sandbox.serve(&format!("tunnel serve {at} --to {to} {SERVER}"));
+    let _client = connect("127.0.0.1", CLIENT);
+    let [near, far] = open_through(at, &target);
+    pass(&near, &far, 1 << 10);
+}

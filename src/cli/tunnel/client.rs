@@ -32,7 +32,7 @@ pub(super) async fn run(flags: ConnectOptions, metrics: Serving) -> Result<(), E
     let config = flags.tcp.apply(flags.keys.config(&flags.server)?);
     let options = flags.options;
     if let Some(name) = flags.stdio {
-        let dialer = Dialer::new(flags.server, config, options, None);
+        let dialer = Dialer::new(flags.server, config, options, None, Vec::new());
         return stdio(&dialer, &name.unwrap_or_default()).await;
     }
     let targets = named::targets(flags.to)?;
@@ -42,7 +42,8 @@ pub(super) async fn run(flags: ConnectOptions, metrics: Serving) -> Result<(), E
     listeners.announce();
     let (run, earlier) = begin_run(&flags.server, flags.keys.file()).unzip();
     let id = run.as_ref().map(|it| it.id);
-    let dialer = Arc::new(Dialer::new(flags.server, config, options, id));
+    let dialer = Dialer::new(flags.server, config, options, id, listeners.addresses());
+    let dialer = Arc::new(dialer);
     let (mut tasks, (announcements, announced)) = (JoinSet::new(), mpsc::channel(1));
     if let Some(earlier) = earlier {
         let dialer = dialer.clone();

@@ -120,6 +120,10 @@ impl Listeners {
         }
     }
 
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        self.0.iter().map(|it| it.1).collect()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
