@@ -192,12 +192,12 @@ async fn hold(lock: impl Future<Output = Result<LockGuard, KvError>>, out: Outpu
         Err(_) => {
             out.progress("waiting for the current holder");
             tokio::select! {
-                            guard = lock => guard?,
-                            () = signals.wait() => {
-             aqueduct::set_exit_drain(signals::EXIT_DRAIN);
-             return Ok(());
+                guard = lock => guard?,
+                () = signals.wait() => {
+                    aqueduct::set_exit_drain(signals::EXIT_DRAIN);
+                    return Ok(());
+                }
             }
-                        }
         }
     };
     let token = guard.token();
