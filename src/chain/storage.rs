@@ -25,8 +25,8 @@ use openraft::vote::leader_id_adv::LeaderId;
 use openraft::{EmptyNode, Entry, EntryPayload, LogId, RaftLogReader};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::files::{DIFFERED, NewSnapshot, OVERWRITTEN, Steps, UNVERIFIED};
 use self::files::{INCOMING, LOG, SNAPSHOT, UNCOMMITTED, UNFINISHED};
-pub(crate) use self::files::{NewSnapshot, OVERWRITTEN, Steps, UNVERIFIED};
 use crate::error::{FormatError, NodeError};
 use crate::machine::{State, StateMachine, Write};
 use crate::membership::Stamp;
@@ -339,6 +339,12 @@ impl Storage {
             .map_err(io::Error::other)?;
         let directory = self.directory.clone();
         blocking(move || Ok(files::write_aside(&directory, UNCOMMITTED, &bytes)?)).await
+    }
+
+    /// Returns how many directories of this kind are set aside.
+    pub(crate) async fn count_aside(&self, kind: &'static str) -> Result<usize, NodeError> {
+        let directory = self.directory.clone();
+        blocking(move || Ok(files::count_aside(&directory, kind)?)).await
     }
 
     /// Moves all data to a new directory, and returns its path. No checkpoint may be in progress.

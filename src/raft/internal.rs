@@ -24,7 +24,8 @@ pub use crate::local::{
 };
 pub use crate::machine::Machine;
 pub use crate::machine::audit::{
-    AUDIT_TICK, Audit, Checked, Checksum, Checksums, Clock, Digest, Sample, Sampler, Split, Unsaved,
+    AUDIT_TICK, Audit, Checked, Checksum, Checksums, Clock, Digest, SET_ASIDE_MAX, Sample, Sampler,
+    Split, Unsaved,
 };
 pub use crate::machine::schema::{InUse, Schema};
 pub use crate::machine::sessions::{ClientSession, Lookup, Sessions, Ticket};

@@ -91,6 +91,7 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 4 << 20;
 /// | A replay gives another state than the last run had | `start` fails with `NodeError::OtherState` |
 /// | Members have different states | Every member reports who agrees with whom, for as long as that lasts |
 /// | A member's state differs from the leader's or the head's | That node answers its linearizable reads. The member keeps voting, storing and applying |
+/// | A member that has heard of a difference falls so far behind that it needs a snapshot | It first sets its own state aside, in the directory `aside`. It keeps up to three such states |
 /// | A majority of the voters agree with each other, and not with the Raft leader | The leader hands over to one of them |
 ///
 /// States also differ if they only write equal values differently. So does a `DateTime<Local>` on

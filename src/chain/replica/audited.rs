@@ -62,6 +62,7 @@ impl Auditor {
             sampler.on_replaced(state.index());
             audit.forget_own();
             if state.index() > 0 {
+                audit.on_replaced();
                 sampler.keep(state.index(), state.machine());
             }
         }

@@ -21,6 +21,8 @@ const ASIDE: &str = "aside";
 pub(crate) const UNVERIFIED: &str = "unverified";
 /// The kind of a directory below `aside` that has committed writes which the chain lacks.
 pub(crate) const OVERWRITTEN: &str = "overwritten";
+/// The kind of a directory below `aside` whose state may be right, and the chain's wrong.
+pub(crate) const DIFFERED: &str = "differed";
 /// The kind of a file below `aside` with writes that were not known to be committed.
 pub(super) const UNCOMMITTED: &str = "uncommitted";
 /// A file is synced after this many bytes, so that no single sync makes the disk look hung.
@@ -110,7 +112,7 @@ impl Seek for &NewSnapshot {
 
 /// Returns whether a replica keeps files or directories of this name.
 pub(super) fn is_own(name: &str) -> bool {
-    let is_aside = |(_, kind)| [UNCOMMITTED, UNVERIFIED, OVERWRITTEN].contains(&kind);
+    let is_aside = |(_, kind)| [UNCOMMITTED, UNVERIFIED, OVERWRITTEN, DIFFERED].contains(&kind);
     [LOG, RECEIPT, SNAPSHOT, ASIDE].contains(&name) || name.split_once('-').is_some_and(is_aside)
 }
 
@@ -153,7 +155,7 @@ pub(super) fn move_aside(directory: &Path, kind: &str) -> io::Result<PathBuf> {
 
 /// Finishes an interrupted [`move_aside`], if there is one, and returns its path.
 pub(super) fn resume_move(directory: &Path) -> io::Result<Option<PathBuf>> {
-    for kind in [UNVERIFIED, OVERWRITTEN] {
+    for kind in [UNVERIFIED, OVERWRITTEN, DIFFERED] {
         if moving(directory, kind).try_exists()? {
             let path = move_aside(directory, kind)?;
             tracing::warn!(path = %path.display(), "an interrupted move of data was finished");
@@ -161,6 +163,14 @@ pub(super) fn resume_move(directory: &Path) -> io::Result<Option<PathBuf>> {
         }
     }
     Ok(None)
+}
+
+/// Returns how many directories of this kind are below `aside`.
+pub(super) fn count_aside(directory: &Path, kind: &str) -> io::Result<usize> {
+    create_directory(&directory.join(ASIDE))?;
+    let entries = io::Result::<Vec<_>>::from_iter(fs::read_dir(directory.join(ASIDE))?)?;
+    let has_kind = |it: &&fs::DirEntry| it.file_name().to_string_lossy().ends_with(kind);
+    Ok(entries.iter().filter(has_kind).count())
 }
 
 fn moving(directory: &Path, kind: &str) -> PathBuf {

@@ -46,6 +46,11 @@ pub trait Replicated: Clone + Send + Sync + 'static {
     /// Reads only the position of a snapshot.
     fn snapshot_position(&self, from: &File) -> io::Result<Applied>;
 
+    /// Keeps whatever a received snapshot must not destroy. After an error, that snapshot is refused.
+    fn set_aside(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Verifies and decodes a snapshot, and returns the index of its last entry too.
     fn read_snapshot(&self, from: &File) -> io::Result<(u64, Self::Loaded)>;
 
@@ -122,6 +127,7 @@ impl<R: Replicated> Adapter<R> {
     async fn to_receive(&self) -> io::Result<Transfer<R::Loaded>> {
         self.blocking(|Adapter(state)| {
             Transfer::to_receive(Arc::clone(state.files()), move |mut received: TempFile| {
+                state.set_aside()?;
                 received.file.rewind()?;
                 let (index, loaded) = state.read_snapshot(&received.file)?;
                 state.files().publish(&received, index).map(|()| loaded)

@@ -6,7 +6,8 @@
 //! all members and responds with the [`Split`].
 //!
 //! No node can know which state is right, nor which values a program regards as equal. A difference is
-//! therefore only reported, and never changes a state.
+//! therefore only reported, and never changes a state. A node that has heard of one remembers that, and
+//! sets its state aside if it later needs another node's.
 
 mod sampler;
 mod split;
@@ -28,6 +29,12 @@ pub use super::digest::Digest;
 pub const AUDIT_TICK: Duration = Duration::from_millis(500);
 /// The format version that precedes the stored record.
 const FORMAT: u8 = 2;
+/// The list that precedes the record of a node that has heard of a difference. That of any other is
+/// empty, or has the hashes that 0.4.0 wrote.
+const DIFFERED: &[u64] = &[0];
+/// The most states that a node keeps aside after differences. Hosts that write equal values differently
+/// would otherwise fill the disk of a member that often falls behind.
+pub const SET_ASIDE_MAX: usize = 3;
 /// The most checksums that a node keeps of each member.
 const CHECKSUMS_MAX: usize = 16;
 /// How often a state is hashed again before its checksum counts as repeatable. Text that lists two
@@ -43,12 +50,12 @@ pub type Clock = fn() -> Time;
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct Checksums(BTreeMap<u64, Digest>);
 
-/// What a node remembers across a restart. Its encoding is stored, after a list that is not used.
+/// What a node remembers across a restart. Its encoding is stored, after [a list](DIFFERED).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Record {
     Nothing,
     Checksum(Checksum),
-    /// Only 0.4.0 writes it, for a state that has differed after this entry. It means `Nothing`.
+    /// Only 0.4.0 writes it, for a state that has differed after this entry.
     Differed(u64),
 }
 
@@ -74,7 +81,9 @@ pub struct Audit {
     split: Option<Split>,
     /// The members to which this node has sent that split.
     informed: BTreeSet<u64>,
-    stored: Record,
+    /// Whether the node has heard of a difference since its state was last replaced.
+    has_differed: bool,
+    stored: (bool, Record),
     is_synced: bool,
 }
 
@@ -84,11 +93,12 @@ impl Audit {
     /// # Errors
     /// If it is malformed or of another format.
     pub fn open(id: u64, stored: Option<&[u8]>) -> Result<Self, String> {
-        let (_, stored): (Vec<u64>, _) = match stored {
+        let (list, stored): (Vec<u64>, _) = match stored {
             None => (Vec::new(), Record::Nothing),
             Some([FORMAT, record @ ..]) => Postcard.decode(record).map_err(|it| it.to_string())?,
             Some(_) => return Err("this release cannot read the checksum of the state".into()),
         };
+        let has_differed = list == DIFFERED || matches!(stored, Record::Differed(_));
         Ok(Audit {
             id,
             earlier: match stored {
@@ -99,7 +109,8 @@ impl Audit {
             others: BTreeMap::new(),
             split: None,
             informed: BTreeSet::new(),
-            stored,
+            has_differed,
+            stored: (has_differed, stored),
             is_synced: true,
         })
     }
@@ -135,11 +146,15 @@ impl Audit {
         }
     }
 
-    /// Notes that a snapshot has replaced this node's state, which had fallen too far behind.
+    /// Returns whether the state must be set aside before a snapshot replaces it. It may be the last
+    /// right one, even if the members that have stayed no longer differ.
+    pub fn has_differed(&self) -> bool {
+        self.has_differed
+    }
+
+    /// Notes that a snapshot has replaced this node's state.
     pub fn on_replaced(&mut self) {
-        if let Some(split) = self.difference() {
-            tracing::warn!("this member was too far behind, and took a snapshot although {split}");
-        }
+        self.has_differed = false;
         self.forget_own();
     }
 
@@ -199,6 +214,7 @@ impl Audit {
         } else if self.difference().is_some() && !split.has_difference() {
             tracing::info!("the states of the members no longer differ");
         }
+        self.has_differed |= split.has_difference();
         self.split = Some(split);
     }
 
@@ -224,18 +240,19 @@ impl Audit {
     }
 
     /// Returns the record if it has changed. It needs a sync if it stays the same until the next call,
-    /// or if it `is_last`.
+    /// if it `is_last`, or if [`Audit::has_differed`] has changed.
     pub fn unsaved(&mut self, is_last: bool) -> Option<Unsaved> {
         let record = match self.own.0.last_key_value() {
             Some((index, digest)) => Record::Checksum((*index, *digest)),
             None => Record::Nothing,
         };
-        let before = std::mem::replace(&mut self.stored, record);
-        if record == before && self.is_synced {
+        let before = std::mem::replace(&mut self.stored, (self.has_differed, record));
+        if self.stored == before && self.is_synced {
             return None;
         }
-        self.is_synced = is_last || record == before;
-        let encoded = postcard::to_stdvec(&(FORMAT, Vec::<u64>::new(), record));
+        self.is_synced = is_last || record == before.1 || self.has_differed != before.0;
+        let list = if self.has_differed { DIFFERED } else { &[] };
+        let encoded = postcard::to_stdvec(&(FORMAT, list, record));
         Some(Unsaved {
             encoded: encoded.ok()?.into(),
             needs_sync: self.is_synced,

@@ -14,7 +14,7 @@ use super::entry::{Operation, Payload};
 use super::error::NodeError;
 use super::format::Format;
 use super::state::State;
-use super::store::{Store, Types, read};
+use super::store::{ASIDE, Store, Types, read};
 use crate::admission::identity::PeerIdentity;
 use crate::directory::restore::{LOG, SAVED, STATE};
 use crate::directory::{self, DirectoryError};
@@ -58,7 +58,7 @@ pub(super) async fn open(
         .await
         .map_err(NodeError::failed)?
         .map_err(unusable)?;
-    let is_own = |name: &str| [LOG, RECEIPT, STATE, CURRENT, SAVED].contains(&name);
+    let is_own = |name: &str| [LOG, RECEIPT, STATE, CURRENT, SAVED, ASIDE].contains(&name);
     make_private(&config.directory, is_own);
     Ok(opened)
 }

@@ -3,17 +3,21 @@
 //! It applies commands and handles snapshots on blocking threads, so that the application's code
 //! cannot delay heartbeats. Queries run on the application's own threads.
 
+mod aside;
 mod audited;
 mod lock;
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::sync::{Mutex, OwnedMappedMutexGuard, OwnedMutexGuard, watch};
 
+pub(super) use self::aside::ASIDE;
 use self::audited::Auditor;
 use self::lock::lock_while_polled;
+use super::backup::Backup;
 use super::config::NodeConfig;
 use super::entry::{self, Entry, Payload, Stage};
 use super::format::Format;
@@ -46,6 +50,8 @@ pub(super) struct Store {
     state: Arc<Mutex<Option<State>>>,
     auditor: Auditor,
     files: Arc<SnapshotDir>,
+    /// The directory of the states that were set aside.
+    aside: PathBuf,
     pub(super) format: Format,
     /// The stage of `state`.
     pub(super) stage: watch::Sender<Stage>,
@@ -69,6 +75,7 @@ impl Store {
             state: Arc::new(Mutex::new(Some(state))),
             auditor,
             files: Arc::new(files),
+            aside: config.directory.join(ASIDE),
             format,
             received_bytes_max: config.snapshot_bytes_max,
             log,
@@ -106,6 +113,17 @@ impl Store {
         {
             tracing::info!(version = stage.version(), "the state is upgraded");
         }
+    }
+
+    /// Returns a backup of the state. This blocks.
+    pub(super) fn backup(&self, founding_id: Option<u128>) -> io::Result<Backup> {
+        let (name, schema) = (self.format.versions.name, self.log.schema());
+        Ok(Backup::new(
+            self.copy()?,
+            name,
+            schema.unwrap_or_default(),
+            founding_id,
+        ))
     }
 
     /// Copies the state. This blocks.
@@ -147,6 +165,11 @@ impl Replicated for Arc<Store> {
             .format
             .head(&read(from, META_BYTES_MAX as u64)?)?
             .applied)
+    }
+
+    fn set_aside(&self) -> io::Result<()> {
+        let failed = |it| io::Error::other(format!("cannot set its own state aside: {it}"));
+        aside::keep(self).map_err(failed)
     }
 
     fn read_snapshot(&self, from: &File) -> io::Result<(u64, State)> {

@@ -123,6 +123,35 @@ fn a_wrong_head_changes_no_other_state_and_is_replaced() {
 }
 
 #[test]
+fn a_state_that_has_differed_is_set_aside_before_the_tails_replaces_it() {
+    run(async {
+        let cluster = cluster::<Account<50>>().await;
+        let right = start::<Account<0>>(cluster.config(2)).await.unwrap();
+        let (client, epoch) = (cluster.client().await, right.status().epoch);
+        for change in [100, -130] {
+            client.execute(&change).await.unwrap().unwrap();
+        }
+        let groups = "member 1 agrees with no other; member 2 agrees with no other";
+        until_reported(&right, groups, epoch).await;
+        right.shutdown().await.unwrap();
+        // These are more writes than the tail retains.
+        for _ in 0..20 {
+            let writes = (0..32).map(|_| client.execute(&0));
+            futures_util::future::try_join_all(writes).await.unwrap();
+        }
+        let replaced = start::<Account<0>>(cluster.config(2)).await.unwrap();
+        assert_eq!(balance(&replaced), -30);
+        let aside = replaced.last_set_aside().expect("the right state is kept");
+
+        let mut config = cluster.config(2);
+        config.directory = aside;
+        config.control = vec![endpoint().await.local_addr().unwrap().to_string()];
+        let kept = ChainNode::<Account<0>>::start(endpoint().await, config).await;
+        assert_eq!(balance(&kept.unwrap()), 100);
+    });
+}
+
+#[test]
 fn replicas_in_other_time_zones_stay_members_and_survive_the_loss_of_their_head() {
     run(async {
         let mut cluster = cluster::<Refunds<0>>().await;

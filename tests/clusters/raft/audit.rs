@@ -1,7 +1,7 @@
 //! Programs whose `apply` has changed, or differs between nodes.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -293,6 +293,88 @@ fn a_right_leader_hands_over_to_a_wrong_majority_and_its_state_is_restored() {
             .unwrap();
         let restored = RaftNode::<Account<0>>::start(config).await.unwrap();
         assert_eq!(restored.read(&()).await, Ok(107));
+    });
+}
+
+/// Stops a member, and writes until the others have purged the entries that it lacks.
+async fn leave_behind<S: StateMachine>(member: RaftNode<S>, others: &[RaftNode<Account<50>>]) {
+    member.shutdown().await.unwrap();
+    others[0].submit(&0).await.unwrap().unwrap();
+    let missed = others[0].status().unwrap().applied_index + 1;
+    let has_missed = |it: &RaftNode<_>| it.status().unwrap().purged_index <= missed;
+    while others.iter().any(has_missed) {
+        others[0].submit(&0).await.unwrap().unwrap();
+    }
+}
+
+/// Starts a member that soon purges its log.
+async fn start_forgetful<S: StateMachine>(three: &Three, id: u64) -> RaftNode<S> {
+    let mut config = three.config(id);
+    config.snapshot_after = 8;
+    RaftNode::start(config).await.unwrap()
+}
+
+/// Makes member 3 the only right one, and lets it fall behind and take a snapshot. `before` gets its
+/// directory `aside` first. Returns the files there.
+async fn replace_the_right_state(three: &Three, before: fn(&Path)) -> Vec<PathBuf> {
+    let aside = three.config(3).directory.join("aside");
+    let start_wrong = |id| start_forgetful::<Account<50>>(three, id);
+    let start_right = || start_forgetful::<Account<0>>(three, 3);
+    let (wrong, right) = (
+        [start_wrong(1).await, start_wrong(2).await],
+        start_right().await,
+    );
+    three.join(&wrong[0]).await;
+    wrong[0].submit(&100).await.unwrap().unwrap();
+    leave_behind(right, &wrong).await;
+    let right = start_right().await;
+    assert_eq!(right.read(&()).await, Ok(100));
+    assert!(!aside.exists(), "no states have differed");
+    before(&aside);
+
+    wrong[0].submit(&-130).await.unwrap().unwrap();
+    let groups = "members 1 and 2 agree; member 3 agrees with no other";
+    until_reported(&right, &[3], groups).await;
+    leave_behind(right, &wrong).await;
+    let replaced = start_right().await;
+    while replaced.read_local(&()).await != Ok(-30) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let files = std::fs::read_dir(aside).expect("the right state is kept");
+    files.map(|it| it.unwrap().path()).collect()
+}
+
+#[test]
+fn a_state_that_has_differed_is_set_aside_before_a_snapshot_replaces_it() {
+    run(async {
+        let three = Three::new();
+        let files = replace_the_right_state(&three, |_| {}).await;
+        let [backup] = &files[..] else {
+            panic!("{files:?}");
+        };
+        let mut config = three.config(1);
+        config.directory.set_file_name("restored");
+        RaftNode::<Account<0>>::restore(backup, &config)
+            .await
+            .unwrap();
+        let restored = RaftNode::<Account<0>>::start(config).await.unwrap();
+        assert_eq!(restored.read(&()).await, Ok(100));
+    });
+}
+
+#[test]
+fn a_member_keeps_only_the_first_states_that_it_sets_aside() {
+    run(async {
+        let fill = |aside: &Path| {
+            std::fs::create_dir(aside).unwrap();
+            for index in 1..=3 {
+                std::fs::write(aside.join(format!("{index}.backup")), "earlier").unwrap();
+            }
+        };
+        let three = Three::new();
+        let files = replace_the_right_state(&three, fill).await;
+        let contents = Vec::from_iter(files.iter().map(|it| std::fs::read(it).unwrap()));
+        assert_eq!(contents, [b"earlier"; 3]);
     });
 }
 

@@ -1,6 +1,8 @@
 //! The only code that replaces a replica's data. It first checks which of the replica's writes the
 //! source (the tail) lacks.
 
+use aqueduct_raft::internal::{Audit, SET_ASIDE_MAX};
+
 use super::Disk;
 use crate::error::{FormatError, NodeError};
 use crate::history::{Offer, Overlap};
@@ -8,7 +10,7 @@ use crate::machine::{State, StateMachine, Write};
 use crate::membership::Stamp;
 use crate::replica::{Mark, Plan};
 use crate::snapshot::Encoded;
-use crate::storage::{OVERWRITTEN, UNVERIFIED, blocking};
+use crate::storage::{DIFFERED, OVERWRITTEN, UNVERIFIED, blocking};
 
 impl<S: StateMachine> Disk<S> {
     /// Returns the index after which the joiner takes writes, or `None` if it needs a snapshot.
@@ -27,7 +29,7 @@ impl<S: StateMachine> Disk<S> {
         if !matches!(overlap, Overlap::All | Overlap::Committed) {
             return Ok(None);
         }
-        self.set_aside(overlap, self.uncommitted()).await?;
+        self.set_aside(overlap, self.uncommitted(), false).await?;
         let mark = (self.shared.lock().replica).mark_to_resume(stamp.epoch, source);
         self.storage.truncate(mark).await?;
         self.shared
@@ -58,6 +60,7 @@ impl<S: StateMachine> Disk<S> {
         };
         self.check(overlap)?;
         let (committed, uncommitted) = self.uncommitted();
+        let keeps_state = self.must_keep_state().await?;
         // Drop the old state before decoding the new one, so that only one is in memory.
         self.shared
             .with(|core| core.replica.install(0, State::default()));
@@ -66,7 +69,8 @@ impl<S: StateMachine> Disk<S> {
             Ok((snapshot.map_err(undecodable)?.state, file))
         });
         let (state, file) = decoding.await?;
-        self.set_aside(overlap, (committed, uncommitted)).await?;
+        self.set_aside(overlap, (committed, uncommitted), keeps_state)
+            .await?;
         if self.storage.has_writes() {
             // Remove the uncommitted writes first. After a crash, they would otherwise be read as
             // the writes that follow the new snapshot.
@@ -94,14 +98,28 @@ impl<S: StateMachine> Disk<S> {
         }
     }
 
-    /// Saves the data that the source may lack in the `aside` directory.
+    /// Returns whether the state may be the last right one, and there is room to keep it.
+    async fn must_keep_state(&self) -> Result<bool, NodeError> {
+        let has_differed = (self.shared.lock().replica.audit()).is_some_and(Audit::has_differed);
+        if has_differed && self.storage.count_aside(DIFFERED).await? >= SET_ASIDE_MAX {
+            tracing::warn!("states have differed, but too many are set aside to keep another");
+            return Ok(false);
+        }
+        Ok(has_differed)
+    }
+
+    /// Saves the data that the source may lack in the `aside` directory. With `keeps_state`, that is all.
     async fn set_aside(
         &mut self,
         overlap: Overlap,
         (after, uncommitted): (u64, Vec<Write>),
+        keeps_state: bool,
     ) -> Result<(), NodeError> {
         let mut copied = Vec::new();
         let path = match overlap {
+            Overlap::All | Overlap::Committed if keeps_state => {
+                self.storage.move_aside(DIFFERED).await?
+            }
             Overlap::All => return Ok(()),
             Overlap::Committed => {
                 copied.clone_from(&uncommitted);

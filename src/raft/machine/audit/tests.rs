@@ -180,6 +180,19 @@ fn a_stored_checksum_keeps_its_meaning() {
     assert!(Audit::open(1, Some(&[3])).is_err());
 }
 
+#[test]
+fn a_difference_is_remembered_until_the_state_is_replaced() {
+    let open = |stored| Audit::open(1, Some(stored)).unwrap();
+    assert!(!open(b"\x02\x01\x07\x00").has_differed());
+    assert!(open(b"\x02\x01\x07\x02\x05").has_differed());
+    let mut audit = open(b"\x02\x01\x00\x00");
+    audit.follow(Split::default());
+    assert!(audit.has_differed() && audit.unsaved(true).is_none());
+    audit.on_replaced();
+    let unsaved = audit.unsaved(false).unwrap();
+    assert!(unsaved.needs_sync && unsaved.encoded == b"\x02\x00\x00"[..]);
+}
+
 /// Is written as a text that lists a `HashSet`, as JSON would.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]

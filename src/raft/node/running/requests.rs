@@ -10,7 +10,6 @@ use tokio::time::{Sleep, sleep, timeout};
 use super::Running;
 use crate::local::{Leader, Members};
 use crate::machine::Response;
-use crate::node::backup::Backup;
 use crate::node::entry::{Command, Outcome, Stage};
 use crate::node::error::RequestError;
 use crate::node::runtime::Boxed;
@@ -193,9 +192,7 @@ impl Running {
             let (store, net) = (self.leading.store.clone(), &self.leading.local.net);
             let founding_id = net.founding_id();
             let saving = tokio::task::spawn_blocking(move || {
-                let (name, schema) = (store.format.versions.name, store.log.schema());
-                let backup =
-                    Backup::new(store.copy()?, name, schema.unwrap_or_default(), founding_id);
+                let backup = store.backup(founding_id)?;
                 match backup.head.index {
                     0 => Err(io::Error::other("the node has no data yet")),
                     index => backup.save(&path).map(|()| index),
