@@ -169,8 +169,9 @@ impl<W> UdpIo<W> {
         drop(send_queue);
         drop(unsent);
         self.retry_queue.clear();
-        // Linux removes a socket from epoll when its last descriptor closes.
-        if cfg!(all(target_os = "linux", not(model))) {
+        // Linux removes a socket from epoll when its last descriptor closes. But a concurrent poll can
+        // keep it bound a little longer, which matters if the program binds that address next.
+        if cfg!(all(target_os = "linux", not(model))) && self.single && self.shared().is_none() {
             return;
         }
         if let Err(error) = registry.deregister(&mut socket) {

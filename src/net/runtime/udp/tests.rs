@@ -286,3 +286,27 @@ fn closing_a_socket_clears_its_send_queue() {
     rig.udp.close(rig.poll.registry());
     assert!(lock(&rig.udp.send_queue).unsent.is_empty());
 }
+
+/// The port is below the ephemeral ones, so no other process is given it while it is free.
+#[cfg(target_os = "linux")]
+#[test]
+fn address_is_free_after_a_close_although_another_thread_polls() {
+    let Rig { peer, mut poll, .. } = Rig::new(&[]);
+    let registry = poll.registry().try_clone().unwrap();
+    let ip = (0x7f01_0000 + std::process::id()).to_be_bytes();
+    let options = SocketOptions::at((ip, 9_999).into(), 1 << 16);
+    let round = |_| {
+        let udp = UdpIo::<()>::open(&registry, Token(2), &options)?;
+        peer.send_to(&[0], udp.local)?;
+        udp.close(&registry);
+        std::net::UdpSocket::bind(udp.local).map(drop)
+    };
+    std::thread::scope(|scope| {
+        let rounds = scope.spawn(|| (0..10_000).try_for_each(round));
+        let mut events = mio::Events::with_capacity(8);
+        while !rounds.is_finished() {
+            poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
+        }
+        rounds.join().unwrap().unwrap();
+    });
+}

@@ -277,6 +277,9 @@ impl Source for Socket {
     }
 
     fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
+        for further in self.further_sockets() {
+            SourceFd(&further.as_raw_fd()).deregister(registry)?;
+        }
         SourceFd(&self.io.as_raw_fd()).deregister(registry)
     }
 }
