@@ -287,26 +287,24 @@ fn closing_a_socket_clears_its_send_queue() {
     assert!(lock(&rig.udp.send_queue).unsent.is_empty());
 }
 
-/// The port is below the ephemeral ones, so no other process is given it while it is free.
+/// A poll that still checked the socket would hold it for a moment, and so keep its address in use. The
+/// second descriptor makes that moment last.
 #[cfg(target_os = "linux")]
 #[test]
-fn address_is_free_after_a_close_although_another_thread_polls() {
+fn closed_socket_leaves_the_poll_before_its_last_reference_goes() {
     let Rig { peer, mut poll, .. } = Rig::new(&[]);
-    let registry = poll.registry().try_clone().unwrap();
-    let ip = (0x7f01_0000 + std::process::id()).to_be_bytes();
-    let options = SocketOptions::at((ip, 9_999).into(), 1 << 16);
-    let round = |_| {
-        let udp = UdpIo::<()>::open(&registry, Token(2), &options)?;
-        peer.send_to(&[0], udp.local)?;
-        udp.close(&registry);
-        std::net::UdpSocket::bind(udp.local).map(drop)
-    };
-    std::thread::scope(|scope| {
-        let rounds = scope.spawn(|| (0..10_000).try_for_each(round));
+    let held = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let options = SocketOptions::at(held.local_addr().unwrap(), 1 << 16);
+    let socket = Socket::adopt(held.try_clone().unwrap(), &options).unwrap();
+    let udp = UdpIo::<()>::new(poll.registry(), Token(2), socket, &options).unwrap();
+    let mut is_reported = |timeout| {
+        peer.send_to(&[0], udp.local).unwrap();
         let mut events = mio::Events::with_capacity(8);
-        while !rounds.is_finished() {
-            poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
-        }
-        rounds.join().unwrap().unwrap();
-    });
+        poll.poll(&mut events, Some(timeout)).unwrap();
+        let is_reported = events.iter().any(|it| it.token() == udp.token);
+        udp.close(poll.registry());
+        is_reported
+    };
+    assert!(is_reported(Duration::from_secs(10)));
+    assert!(!is_reported(Duration::from_millis(20)));
 }
