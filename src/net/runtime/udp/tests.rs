@@ -286,3 +286,25 @@ fn closing_a_socket_clears_its_send_queue() {
     rig.udp.close(rig.poll.registry());
     assert!(lock(&rig.udp.send_queue).unsent.is_empty());
 }
+
+/// A poll that still checked the socket would hold it for a moment, and so keep its address in use. The
+/// second descriptor makes that moment last.
+#[cfg(target_os = "linux")]
+#[test]
+fn closed_socket_leaves_the_poll_before_its_last_reference_goes() {
+    let Rig { peer, mut poll, .. } = Rig::new(&[]);
+    let held = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let options = SocketOptions::at(held.local_addr().unwrap(), 1 << 16);
+    let socket = Socket::adopt(held.try_clone().unwrap(), &options).unwrap();
+    let udp = UdpIo::<()>::new(poll.registry(), Token(2), socket, &options).unwrap();
+    let mut is_reported = |timeout| {
+        peer.send_to(&[0], udp.local).unwrap();
+        let mut events = mio::Events::with_capacity(8);
+        poll.poll(&mut events, Some(timeout)).unwrap();
+        let is_reported = events.iter().any(|it| it.token() == udp.token);
+        udp.close(poll.registry());
+        is_reported
+    };
+    assert!(is_reported(Duration::from_secs(10)));
+    assert!(!is_reported(Duration::from_millis(20)));
+}
