@@ -184,6 +184,51 @@ step_gvisor() {
         do "$tests" platforms:: | cat
 }
 
+# Unpacks Debian 12's kernel and BusyBox into the directory $guest.
+need_linux_6_1() {
+    local kernel package
+    guest=$tools/linux-6.1
+    need_apt modprobe kmod
+    command -v qemu-system-x86_64 ||
+        { apt-get update && apt-get install -y --no-install-recommends qemu-system-x86; }
+    [ ! -e "$guest/installed" ] || return 0
+    apt-get update
+    kernel=$(apt-cache depends linux-image-amd64 | grep -o 'linux-image-6\.1\..*') ||
+        fail "this system's packages have no Linux 6.1"
+    rm -rf "$guest" && mkdir -p "$guest"
+    (cd "$guest" && apt-get download "$kernel" busybox-static)
+    for package in "$guest"/*.deb; do dpkg-deb --extract "$package" "$guest" && rm "$package"; done
+    depmod --basedir "$guest" "${kernel#linux-image-}"
+    touch "$guest/installed"
+}
+
+# The tests that depend on the kernel. User-mode Linux would be faster, but Debian builds it without
+# the nftables families that the tests with a firewall need.
+step_linux_6_1() {
+    local programs
+    need_apt ip iproute2
+    need_apt nft nftables
+    need_apt jq jq
+    need_linux_6_1
+    use_scratch
+    # This selection shares the build of .ci/run.
+    programs=$(cargo test --workspace --no-run --message-format json)
+    on_linux_6_1 aqueduct_net
+    on_linux_6_1 sockets
+    # The rest of `api` runs in the simulator, or makes the same system calls as these.
+    on_linux_6_1 api conformance:: differential:: loopback:: mio_api:: tokio_api::{socket,udp}:: --skip simulated::
+}
+
+# on_linux_6_1 TARGET [ARGUMENT...]: runs one of the $programs, on the guest's only CPU.
+on_linux_6_1() {
+    local program
+    program=$(jq -r --arg name "$1" 'select(.profile.test and .target.name == $name).executable' <<<"$programs")
+    [ -x "$program" ] || fail "cargo built no tests named $1"
+    PROPTEST_RNG_SEED=1 tests/shell/in_guest.sh "$guest" 6.1 "$program" --test-threads 2 "${@:2}" | tee "$scratch/$1"
+    grep -q '^test result: ok. [1-9]' "$scratch/$1" || fail "no test of $1 ran"
+    echo "= $1 on $(head -n 1 "$scratch/$1")"
+}
+
 # The command without the stores: compiled for MIPS, which has no 64-bit atomics, and built as a
 # small static program.
 step_routers() {
