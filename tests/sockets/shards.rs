@@ -163,9 +163,9 @@ fn backlog_limit_is_shared_by_all_shards() {
         let listener = server.listen().unwrap();
         let to = listener.local_addr().unwrap();
         let connect = || Stream::connect_timeout(&to, Duration::from_millis(50));
-        // One connection fills the backlog. A few more may get a SYNACK from shards that have not
+        // Two connections fill the queue. A few more may get a SYNACK from shards that have not
         // yet seen that it is full.
-        let mut streams = Vec::new();
+        let mut streams = Vec::from([(); 2].map(|()| Stream::connect(to).unwrap()));
         let mut timeouts = 0;
         eventually("eight consecutive connects time out", || {
             let stream = connect().ok();
@@ -173,7 +173,8 @@ fn backlog_limit_is_shared_by_all_shards() {
             streams.extend(stream);
             timeouts == 8
         });
-        listener.accept().unwrap();
+        // Those few keep asking, and could take any room before a new connection does.
+        let _accepted = Vec::from_iter(streams.iter().map(|_| listener.accept().unwrap()));
         eventually("capacity is available again", || connect().is_ok());
     });
 }
