@@ -28,7 +28,7 @@ pub(crate) mod sparse;
 use std::time::Duration;
 
 pub(crate) use budget::{Budget, Load};
-pub(crate) use redundancy::{is_repairable, repair_packets};
+pub(crate) use redundancy::{repair_packets, repairable};
 pub(crate) use restorer::{Incoming, Restorer};
 pub(crate) use schedule::{Due, Flight, Schedule};
 pub(crate) use sliding::{SlidingDecoder, SlidingRepair};

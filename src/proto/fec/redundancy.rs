@@ -18,17 +18,14 @@ const MEASURED_PACKETS: f64 = 750.0;
 /// With as many cells as missing symbols, some cells would depend on the others.
 const EXTRA_CELLS: usize = 4;
 
-/// Returns whether repair can help at the rate `loss`, if up to the rate `random` is known to be random.
-pub(crate) fn is_repairable(loss: f64, random: f64) -> bool {
-    loss <= random.clamp(UNEXPLAINED_LOSS_MAX, LOSS_MAX)
+/// Returns the rate `loss` if repair can help at it. Up to the rate `random`, loss is known to be random.
+pub(crate) fn repairable(loss: f64, random: f64) -> Option<f64> {
+    (loss <= random.clamp(UNEXPLAINED_LOSS_MAX, LOSS_MAX)).then_some(loss)
 }
 
 /// Returns the number of repair packets needed to protect a block. `packets` is the number of data
-/// packets in the block, and `loss` is the path's loss rate.
+/// packets in the block, and `loss` is the path's loss rate, which must be [`repairable`].
 pub(crate) fn repair_packets(packets: u16, loss: f64) -> u16 {
-    if loss > LOSS_MAX {
-        return 0;
-    }
     // The number of packets lost before enough have arrived to decode the block has a negative
     // binomial distribution. The variable `exactly` is the probability that this number equals
     // `repairs`.
@@ -54,9 +51,6 @@ pub(super) fn sparse_cells(len: usize, room: usize, loss: f64) -> usize {
             _ => {}
         }
     }
-    if loss > LOSS_MAX {
-        return 0;
-    }
     // Two standard deviations cover chance, and the error of the loss rate.
     let packets = float(len_u64(packets));
     let variance = packets * loss * (1.0 + packets / MEASURED_PACKETS);
@@ -80,7 +74,6 @@ mod tests {
             (1, 0.15, 3),
             (1, 0.3, 5),
             (1, 0.45, 8),
-            (15, 0.46, 0),
             (15, 0.01, 2),
             (15, 0.05, 5),
         ] {
@@ -93,6 +86,18 @@ mod tests {
         let cells =
             [2_000, 20_000, 100_000, 1_000_000, 20_000_000].map(|it| sparse_cells(it, 1_440, 0.02));
         assert_eq!(cells, [52, 76, 148, 900, 15_624]);
-        assert_eq!(sparse_cells(20_000_000, 1_440, 0.46), 0);
+    }
+
+    #[test]
+    fn heavy_loss_is_repairable_only_as_far_as_it_is_random() {
+        let cases = [
+            (0.15, 0.0),
+            (0.16, 0.0),
+            (0.3, 0.3),
+            (0.3, 0.29),
+            (0.46, 1.0),
+        ];
+        let losses = cases.map(|(loss, random)| repairable(loss, random));
+        assert_eq!(losses, [Some(0.15), None, Some(0.3), None, None]);
     }
 }

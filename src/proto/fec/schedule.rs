@@ -45,7 +45,8 @@ pub(crate) struct Flight {
     pub(crate) data_end: Offset,
     pub(crate) sent: Offset,
     pub(crate) rtt: Duration,
-    pub(crate) loss: f64,
+    /// The loss rate, or `None` if it is too high for repair.
+    pub(crate) loss: Option<f64>,
     /// The number of probe timeouts in a row.
     pub(crate) timeouts: u32,
     pub(crate) is_ack_due: bool,
@@ -54,6 +55,16 @@ pub(crate) struct Flight {
 }
 
 impl Flight {
+    /// Returns the number of repair packets that one packet needs.
+    fn copies(&self) -> u16 {
+        self.loss.map_or(0, |it| repair_packets(1, it))
+    }
+
+    /// Returns the number of cells of the sparse code that a block of `len` bytes needs.
+    fn cells(&self, len: usize) -> usize {
+        self.loss.map_or(0, |it| sparse_cells(len, self.room, it))
+    }
+
     /// Returns whether one round could restore all data from `start` on.
     fn is_small_from(&self, start: Offset) -> bool {
         self.data_end.len_since(start) <= SlidingRepair::gap_max(self.room)
@@ -158,7 +169,7 @@ impl Schedule {
 
     /// Returns whether a retransmission that is still unacknowledged should get a copy.
     pub(crate) fn wants_copy(&mut self, flight: &Flight, buffer: &SendBuffer) -> bool {
-        flight.timeouts == 0 && self.next_copy(buffer).is_some()
+        flight.loss.is_some() && flight.timeouts == 0 && self.next_copy(buffer).is_some()
     }
 
     /// Takes up to `max` bytes of that retransmission.
@@ -208,7 +219,7 @@ impl Schedule {
                 false => self.encode_block(flight, buffer),
             }
             if self.protected.max(flight.data_end) < flight.sent {
-                self.fin_copies = repair_packets(1, flight.loss);
+                self.fin_copies = flight.copies();
             }
             (self.protected, self.starts_at, self.encoded_at) = (flight.sent, None, flight.now);
         }
@@ -221,7 +232,7 @@ impl Schedule {
 
     fn encode_round(&mut self, flight: &Flight, buffer: &SendBuffer) {
         if let new @ 1.. = flight.data_end.len_since(self.protected) {
-            self.rounds.resize(repair_packets(1, flight.loss).into(), 0);
+            self.rounds.resize(flight.copies().into(), 0);
             self.rounds.iter_mut().for_each(|it| *it = new.max(*it));
         }
         let range = flight.tail(WINDOW_BYTES);
@@ -250,7 +261,7 @@ impl Schedule {
         let mut len = (new.saturating_add(earlier))
             .min(flight.data_end.len_since(flight.reported))
             .min(REPAIR_BLOCK_BYTES_MAX);
-        while sparse_cells(len, flight.room, flight.loss) > CELLS_MAX {
+        while flight.cells(len) > CELLS_MAX {
             len -= len / 4;
         }
         let range = flight.tail(len);
@@ -292,10 +303,10 @@ impl Schedule {
 /// Returns the payloads that protect a block of `len` bytes, if it needs any.
 fn block_payloads(flight: &Flight, data: &[&[u8]], len: usize) -> Option<Vec<Vec<u8>>> {
     if len > 0 && HEADER_BYTES + len <= flight.room {
-        let copies = repair_packets(1, flight.loss).into();
+        let copies = flight.copies().into();
         return Some(vec![copy_payload(&data.concat())?; copies]);
     }
-    let cells = sparse_cells(len, flight.room, flight.loss);
+    let cells = flight.cells(len);
     SparseRepair::encode(data, cells, flight.room)
 }
 

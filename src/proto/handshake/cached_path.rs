@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::Parameters;
 use crate::config::Config;
 use crate::congestion::SavedWindow;
-use crate::fec::{RTT_MIN, repair_packets};
+use crate::fec::{RTT_MIN, repair_packets, repairable};
 use crate::recovery::{LossCounts, SharedPeer};
 use crate::time::Time;
 
@@ -73,7 +73,8 @@ impl CachedPath {
         }
         // A copy is of use only if the response arrives too, which doubles the risk.
         let loss = self.metrics.loss.rate();
-        repair_packets(1, loss).max(repair_packets(1, loss * 2.0))
+        let loss = repairable(loss * 2.0, 0.0).or(repairable(loss, 0.0));
+        loss.map_or(0, |it| repair_packets(1, it))
     }
 
     /// Returns the time between copies of a SYN, so that a short burst of loss spares one.

@@ -132,7 +132,7 @@ fn summary(kind: Kind, measure: fn(&Score) -> f64) -> Summary {
 #[ignore = "runs in the full tier"]
 fn drawn_fades_and_heavy_loss_leave_few_paths_idle() {
     let fade = summary(Kind::Fade, |it| it.goodput);
-    expect_speed(fade.worst > 0.7, format!("{fade:?}"));
+    expect_speed(fade.worst > 0.6 && fade.tenth > 0.85, format!("{fade:?}"));
     let heavy = summary(Kind::HeavyLoss, |it| it.goodput);
     expect_speed(heavy.tenth > 0.3, format!("{heavy:?}"));
 }

@@ -13,7 +13,7 @@ use std::ops::Range;
 use super::header::WithAck;
 use super::plan::{ACK_BLOCK_MAX, Plan};
 use crate::connection::Connection;
-use crate::fec::{Due, Flight, Load, RTT_MIN, is_repairable};
+use crate::fec::{Due, Flight, Load, RTT_MIN, repairable};
 use crate::recovery::{Admission, Contents};
 use crate::time::{Time, Timer};
 use crate::trace::Event;
@@ -38,10 +38,7 @@ impl Connection {
         if !self.recovery.has_lost_packets() && schedule.announce(&flight, unsent) {
             return Some(Plan::Repair);
         }
-        if !is_idle
-            || !is_repairable(flight.loss, self.recovery.random_loss())
-            || self.recovery.bytes_in_flight() > schedule.budget.limit()
-        {
+        if !is_idle || self.recovery.bytes_in_flight() > schedule.budget.limit() {
             return None;
         }
         let expected = schedule.expected_len(&flight);
@@ -89,9 +86,10 @@ impl Connection {
     }
 
     fn flight_to_repair(&self, now: Time) -> Option<Flight> {
+        let loss = self.recovery.loss_rate().filter(|_| self.is_fec_useful())?;
         Some(Flight {
             now,
-            loss: self.recovery.loss_rate().filter(|_| self.is_fec_useful())?,
+            loss: repairable(loss, self.recovery.random_loss()),
             acked: match self.is_all_acked() {
                 true if !self.buffers.fec.has_schedule() => return None,
                 true => self.buffers.sender.sent_end(),

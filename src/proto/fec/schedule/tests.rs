@@ -17,7 +17,7 @@ fn packets(event: impl Fn(usize, &mut Flight)) -> Vec<[usize; 3]> {
         data_end: Offset::ZERO,
         sent: Offset::ZERO,
         rtt: Duration::from_millis(160),
-        loss: 0.05,
+        loss: Some(0.05),
         timeouts: 0,
         is_ack_due: false,
         room: 1_400,

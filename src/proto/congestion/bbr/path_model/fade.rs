@@ -28,7 +28,8 @@ use crate::congestion::bbr::arithmetic::float;
 const SAMPLE_PACKETS: f64 = 32.0;
 /// The usual delivery rate is measured over at least this many seconds too.
 const USUAL_SECONDS: f64 = 1.0;
-/// Loss is light below the first rate, and a fade begins at the second.
+/// Loss is light below the first rate, and a fade begins at the second. Known random loss adds to
+/// that, up to as much again.
 const LIGHT_MAX: f64 = 0.1;
 const FADE_MIN: f64 = 0.15;
 /// A sample belongs to the fade if its loss is within this many standard deviations. To show that
@@ -60,8 +61,8 @@ const LEFT_SLOW: f64 = 0.6;
 /// What has become known about a fade.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Finding {
-    /// The fade's losses of data and of ACKs are random.
-    Random { data: Tally, acks: Tally },
+    /// The fade's losses of data are random, and so are those of its ACKs if they are as many.
+    Random { data: Tally, acks: Option<Tally> },
     /// The fade has ended, and the flow has kept most of its rate.
     Ended,
     /// The fade has ended, and has left the flow slow.
@@ -200,7 +201,7 @@ impl FadeDetector {
             self.doubt = (self.doubt + usize::from(excess.is_some())).min(DOUBT_MAX);
             // Lighter loss may be the end of the fade, which must still be found.
             let is_outlier = (self.fade.as_mut()).is_some_and(|it| it.excuses(sample.data));
-            if is_outlier || sample.data.rate() < FADE_MIN {
+            if is_outlier || sample.data.rate() < FADE_MIN + round.random_loss.min(FADE_MIN) {
                 return None;
             }
             self.fade = None;
@@ -226,7 +227,7 @@ impl FadeDetector {
         self.doubt = self.doubt.max(AFTER_FINDING);
         Some(Finding::Random {
             data: fade.data,
-            acks: fade.acks,
+            acks: fade.loses_as_many_acks().then_some(fade.acks),
         })
     }
 
