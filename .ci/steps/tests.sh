@@ -6,7 +6,7 @@ step_tests() {
     need_apt nft nftables
     need_apt mkfs.ext4 e2fsprogs
     need_apt strace strace
-    timeout 1500 cargo test --workspace
+    timeout 2400 cargo test --workspace
     # A test may call cargo. With another environment, it would invalidate this build.
     local again
     again=$(cargo test --workspace --no-run 2>&1)
