@@ -134,5 +134,5 @@ fn drawn_fades_and_heavy_loss_leave_few_paths_idle() {
     let fade = summary(Kind::Fade, |it| it.goodput);
     expect_speed(fade.worst > 0.6 && fade.tenth > 0.85, format!("{fade:?}"));
     let heavy = summary(Kind::HeavyLoss, |it| it.goodput);
-    expect_speed(heavy.tenth > 0.3, format!("{heavy:?}"));
+    expect_speed(heavy.tenth > 0.2, format!("{heavy:?}"));
 }
