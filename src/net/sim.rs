@@ -36,7 +36,7 @@
 //! Computing takes no time, except that a host whose tasks never wait gets 1,024 polls for each millisecond.
 //! As on tokio's paused clock, a sleep of zero at a whole millisecond does not wait, so a loop of those is slow to simulate.
 //!
-//! Virtual time stands still while `spawn_blocking` or `tokio::fs` works. The run fails if that lasts
+//! Virtual time stops while `spawn_blocking` or `tokio::fs` works. The run fails if that lasts
 //! for 30 s of real time at one instant. [`World::set_blocking_wait`] changes that limit, or makes
 //! time ignore blocking work, as it ignores other threads.
 //!

@@ -306,8 +306,8 @@ impl Recovery {
     }
 
     /// Returns the highest rate of random loss for which lost ACKs are evidence.
-    pub(crate) fn random_loss(&self) -> f64 {
-        self.control.controller().random_loss()
+    pub(crate) fn loss_shown_by_acks(&self) -> f64 {
+        self.control.controller().loss_shown_by_acks()
     }
 
     /// Returns false if [`Recovery::loss_rate`] is certain to be `None`.

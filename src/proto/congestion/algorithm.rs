@@ -98,9 +98,9 @@ impl Algorithm {
     }
 
     /// Returns the highest rate of random loss for which lost ACKs are evidence.
-    pub(crate) fn random_loss(&self) -> f64 {
+    pub(crate) fn loss_shown_by_acks(&self) -> f64 {
         match self {
-            Algorithm::Bbr(bbr) => bbr.random_loss(),
+            Algorithm::Bbr(bbr) => bbr.loss_shown_by_acks(),
             _ => 0.0,
         }
     }

@@ -286,12 +286,7 @@ fn a_right_leader_hands_over_to_a_wrong_majority_and_its_state_is_restored() {
         let backup = three.parent.path().join("backup");
         right.backup_local(&backup).await.unwrap();
         drop((right, wrong));
-        let mut config = three.config(1);
-        config.directory.set_file_name("restored");
-        RaftNode::<Account<0>>::restore(backup, &config)
-            .await
-            .unwrap();
-        let restored = RaftNode::<Account<0>>::start(config).await.unwrap();
+        let restored = start_from(&three, backup.as_ref()).await;
         assert_eq!(restored.read(&()).await, Ok(107));
     });
 }
@@ -352,12 +347,7 @@ fn a_state_that_has_differed_is_set_aside_before_a_snapshot_replaces_it() {
         let [backup] = &files[..] else {
             panic!("{files:?}");
         };
-        let mut config = three.config(1);
-        config.directory.set_file_name("restored");
-        RaftNode::<Account<0>>::restore(backup, &config)
-            .await
-            .unwrap();
-        let restored = RaftNode::<Account<0>>::start(config).await.unwrap();
+        let restored = start_from(&three, backup.as_ref()).await;
         assert_eq!(restored.read(&()).await, Ok(100));
     });
 }
@@ -580,4 +570,14 @@ fn a_changed_type_that_its_shape_hides_is_refused() {
         let widened = alone::<Ledger<u32>>(parent.path()).await.unwrap();
         assert_eq!(widened.read(&()).await, Ok(70));
     });
+}
+
+/// Starts a new cluster of one node from a backup.
+async fn start_from(three: &Three, backup: &std::path::Path) -> RaftNode<Account<0>> {
+    let mut config = three.config(1);
+    config.directory.set_file_name("restored");
+    RaftNode::<Account<0>>::restore(backup, &config)
+        .await
+        .unwrap();
+    RaftNode::start(config).await.unwrap()
 }

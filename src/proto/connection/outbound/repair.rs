@@ -89,7 +89,7 @@ impl Connection {
         let loss = self.recovery.loss_rate().filter(|_| self.is_fec_useful())?;
         Some(Flight {
             now,
-            loss: repairable(loss, self.recovery.random_loss()),
+            loss: repairable(loss, self.recovery.loss_shown_by_acks()),
             acked: match self.is_all_acked() {
                 true if !self.buffers.fec.has_schedule() => return None,
                 true => self.buffers.sender.sent_end(),
