@@ -122,25 +122,39 @@ fn a_wrong_head_changes_no_other_state_and_is_replaced() {
     });
 }
 
+/// Adds a right replica behind a wrong head, and lets it fall behind and take a snapshot. The
+/// directories `earlier` are put below its `aside` first.
+async fn replace_the_right_state(
+    cluster: &Cluster<Account<50>>,
+    earlier: &[&str],
+) -> ChainNode<Account<0>> {
+    let right = start::<Account<0>>(cluster.config(2)).await.unwrap();
+    let (client, epoch) = (cluster.client().await, right.status().epoch);
+    for change in [100, -130] {
+        client.execute(&change).await.unwrap().unwrap();
+    }
+    let groups = "member 1 agrees with no other; member 2 agrees with no other";
+    until_reported(&right, groups, epoch).await;
+    right.shutdown().await.unwrap();
+    for name in earlier {
+        std::fs::create_dir_all(cluster.directory(2).join("aside").join(name)).unwrap();
+    }
+    // These are more writes than the tail retains.
+    for _ in 0..20 {
+        let writes = (0..32).map(|_| client.execute(&0));
+        futures_util::future::try_join_all(writes).await.unwrap();
+    }
+    let replaced = start::<Account<0>>(cluster.config(2)).await.unwrap();
+    assert_eq!(balance(&replaced), -30);
+    replaced
+}
+
 #[test]
 fn a_state_that_has_differed_is_set_aside_before_the_tails_replaces_it() {
     run(async {
-        let cluster = cluster::<Account<50>>().await;
-        let right = start::<Account<0>>(cluster.config(2)).await.unwrap();
-        let (client, epoch) = (cluster.client().await, right.status().epoch);
-        for change in [100, -130] {
-            client.execute(&change).await.unwrap().unwrap();
-        }
-        let groups = "member 1 agrees with no other; member 2 agrees with no other";
-        until_reported(&right, groups, epoch).await;
-        right.shutdown().await.unwrap();
-        // These are more writes than the tail retains.
-        for _ in 0..20 {
-            let writes = (0..32).map(|_| client.execute(&0));
-            futures_util::future::try_join_all(writes).await.unwrap();
-        }
-        let replaced = start::<Account<0>>(cluster.config(2)).await.unwrap();
-        assert_eq!(balance(&replaced), -30);
+        let cluster = cluster().await;
+        let earlier = ["1-differed", "2-overwritten", "3-differed"];
+        let replaced = replace_the_right_state(&cluster, &earlier).await;
         let aside = replaced.last_set_aside().expect("the right state is kept");
 
         let mut config = cluster.config(2);
@@ -148,6 +162,19 @@ fn a_state_that_has_differed_is_set_aside_before_the_tails_replaces_it() {
         config.control = vec![endpoint().await.local_addr().unwrap().to_string()];
         let kept = ChainNode::<Account<0>>::start(endpoint().await, config).await;
         assert_eq!(balance(&kept.unwrap()), 100);
+    });
+}
+
+#[test]
+fn a_replica_keeps_only_the_first_states_that_it_sets_aside() {
+    run(async {
+        let cluster = cluster().await;
+        let earlier = ["1-differed", "2-differed", "3-differed"];
+        let replaced = replace_the_right_state(&cluster, &earlier).await;
+        assert_eq!(replaced.last_set_aside(), None);
+        let aside = cluster.directory(2).join("aside");
+        assert!(earlier.iter().all(|it| aside.join(it).exists()));
+        assert_eq!(std::fs::read_dir(aside).unwrap().count(), earlier.len());
     });
 }
 
