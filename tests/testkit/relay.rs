@@ -91,6 +91,7 @@ impl Relay {
         let read = |counter: &AtomicU64| counter.load(Relaxed);
         Counts {
             received: read(&self.shared.received),
+            bytes_received: read(&self.shared.bytes_received),
             passed: read(&self.shared.passed),
             lost: read(&self.shared.lost),
             reordered: read(&self.shared.reordered),
@@ -126,6 +127,8 @@ impl Drop for Relay {
 pub struct Counts {
     /// Datagrams received from either side.
     pub received: u64,
+    /// The bytes of those datagrams.
+    pub bytes_received: u64,
     /// Datagrams forwarded, including duplicates.
     pub passed: u64,
     /// Datagrams dropped by random loss or by a partition.
@@ -147,6 +150,7 @@ struct Shared {
     rebind: AtomicBool,
     cuts: Cuts,
     received: AtomicU64,
+    bytes_received: AtomicU64,
     passed: AtomicU64,
     lost: AtomicU64,
     reordered: AtomicU64,

@@ -36,6 +36,7 @@ fn relay_forwards_both_ways_per_client() {
     }
     let counts = relay.stop();
     assert_eq!((counts.received, counts.passed, counts.lost), (4, 4, 0));
+    assert_eq!(counts.bytes_received, 12);
 }
 
 #[test]

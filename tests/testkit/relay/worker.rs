@@ -178,6 +178,7 @@ impl Worker {
             match taken {
                 Ok((length, address)) => {
                     count(&self.shared.received);
+                    self.shared.bytes_received.fetch_add(length as u64, Relaxed);
                     let index = match client {
                         None => self.client(address)?,
                         Some(index) => index,

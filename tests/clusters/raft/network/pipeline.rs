@@ -226,8 +226,8 @@ fn a_new_leader_sends_only_the_entries_that_a_follower_lacks() {
         new.wait_for_strings(&written).await;
         assert_eq!(old.net.hand_over(&old.raft).await, Some(new.id));
         behind.wait_for_strings(&written).await;
-        // The two entries take about 35 packets, and all of them 700.
-        let packets = relay.counts().received;
-        assert!((30..250).contains(&packets), "{packets} packets");
+        // The two entries have 40 kB, and all of them 840 kB.
+        let bytes = relay.counts().bytes_received;
+        assert!((40_000..300_000).contains(&bytes), "{bytes} bytes");
     });
 }
