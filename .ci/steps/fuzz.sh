@@ -42,7 +42,7 @@ step_fuzzing() {
     for target in "${targets[@]}"; do
         [ -e "fuzz/minimized/$target.tar.xz" ] || fail "$target has no corpus; see fuzz/README.md"
         unpack_inputs "$target"
-        fuzzer "$target" 600 -runs=0 "$scratch/$target" | grep '^Done ' | sed "s/^Done /= $target: /"
+        fuzzer "$target" 600 -runs=0 "$scratch/$target" | grep -a '^Done ' | sed "s/^Done /= $target: /"
     done
 }
 
@@ -53,7 +53,7 @@ fuzz_one() {
     mkdir -p "fuzz/corpus/$2"
     # With libFuzzer's length control, the inputs of a slow target stay at a few dozen bytes.
     fuzzer "$2" $(($1 + 600)) -len_control=0 -max_total_time="$1" "fuzz/corpus/$2" "$scratch/$2" |
-        grep '^Done ' | sed "s/^Done /= $2: /"
+        grep -a '^Done ' | sed "s/^Done /= $2: /"
 }
 
 # Rewrites each committed corpus with few inputs that have the coverage of all known ones.
