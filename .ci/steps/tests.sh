@@ -41,7 +41,7 @@ step_non_root() {
         --workspace --exclude={aqueduct-tidy,aqueduct-core-tests}
 }
 
-api_suites() { timeout 900 cargo test --test api -- --skip differential::; }
+api_suites() { timeout 900 cargo test --workspace --test api -- --skip differential::; }
 
 step_socket_modes() {
     AQUEDUCT_BUSY_POLL=off api_suites
@@ -83,7 +83,7 @@ step_secure_suites() { tests/shell/secure_suites.sh | sed 's/^test result/= &/';
 
 step_tcp() {
     AQUEDUCT_SWITCHES=200 AQUEDUCT_REQUIRE_ALL=1 timeout 1500 \
-        cargo test --test sockets -- --nocapture random_switches | grep 'slowest switch' | sed 's/^/= /'
+        cargo test --workspace --test sockets -- --nocapture random_switches | grep 'slowest switch' | sed 's/^/= /'
     tests/shell/tcp_suites.sh | sed 's/^test result/= &/'
 }
 
@@ -93,7 +93,7 @@ step_cluster_keys() {
     need_apt curl curl
     CLUSTER_KEYS=1 timeout 1500 cargo test --workspace --test clusters -- --include-ignored --skip sim:: \
         {cluster,contention,deposed,directories,failover,members,operations,progress,recovery,wrong_data}::
-    cargo build -p aqueduct-cli
+    cargo build --workspace --bin aqueduct --examples
     for program in kv chain; do
         timeout 300 tests/shell/kv_with_keys.sh $program target/debug/aqueduct | sed 's/^/= /'
     done
@@ -101,7 +101,7 @@ step_cluster_keys() {
 
 step_bad_disks() {
     need_apt mkfs.ext4 e2fsprogs
-    cargo build -p aqueduct-cli
+    cargo build --workspace --bin aqueduct --examples
     timeout 900 tests/shell/kv_bad_disk.sh target/debug/aqueduct | sed 's/^/= /'
 }
 
