@@ -124,6 +124,25 @@ fn checkers_allow_unanswered_write_to_take_effect() {
 }
 
 #[test]
+fn many_unanswered_reads_and_stale_swaps_are_checked_at_once() {
+    let mut operations = Vec::new();
+    for value in 1..=100 {
+        let (time, expect) = (value * 10, Some(value - 1));
+        let stale = Call::Swap {
+            expect,
+            value: None,
+        };
+        operations.extend([
+            at(time, time + 1, put(value)),
+            at(time + 2, 0, (Call::Get, None)),
+            at(time + 3, 0, (stale, None)),
+            at(time + 4, time + 5, got(Some(value))),
+        ]);
+    }
+    assert!(is_linearizable(&history(&operations)));
+}
+
+#[test]
 fn checkers_reject_non_linearizable_histories() {
     for (what, operations) in [
         (

@@ -115,6 +115,11 @@ fn close(
             let Some(after) = state.step(&history[*next].operation) else {
                 continue;
             };
+            // Without a response, an operation may stay pending instead of changing nothing. Trying
+            // both would double the states for each such operation.
+            if after == state && history[*next].returned.is_none() {
+                continue;
+            }
             let mut done = done.clone();
             done.insert(*next);
             if seen.insert((after, done.clone())) {
