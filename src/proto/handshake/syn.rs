@@ -47,6 +47,9 @@ pub(super) struct SynSent {
     /// A small SYN was answered, and a padded one must follow now.
     is_padded_due: bool,
     has_sent_trial: bool,
+    /// A SYN from a new port has taken the place of the next retransmission. Sending both would delay
+    /// a connect whose SYNs are only waiting in the queue of a narrow link.
+    is_replaced: bool,
     first_wait: Duration,
     backoff: Backoff,
     /// The TLS state of a fast handshake.
@@ -78,6 +81,7 @@ impl SynSent {
             sent: VecDeque::new(),
             is_padded_due: false,
             has_sent_trial: false,
+            is_replaced: false,
             first_wait: cached.map_or(FIRST_WAIT, |it| it.clamp(FIRST_WAIT, FIRST_WAIT_MAX)),
             hello: None,
         }
@@ -146,6 +150,9 @@ impl SynSent {
         // options.
         self.grease.get_or_insert(grease < 16);
         cx.timers.set(Timer::Syn, next);
+        if std::mem::take(&mut self.is_replaced) {
+            return None;
+        }
         let hello = is_first.then(|| self.client_hello(local, cx)).flatten();
         let hello = hello.or_else(|| (is_first && prefers_tcp(cx)).then(Vec::new));
         self.build(clock, hello, local, batch, cx)
@@ -160,6 +167,7 @@ impl SynSent {
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Option<()> {
+        self.is_replaced |= transport == Transport::Udp;
         let is_first =
             transport == Transport::Tcp && !std::mem::replace(&mut self.has_sent_trial, true);
         let hello = is_first.then(|| self.client_hello(local, cx)).flatten();

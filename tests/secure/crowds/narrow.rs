@@ -64,6 +64,30 @@ fn crowd_on_a_very_narrow_link_sends_about_as_much_as_tls() {
     }
 }
 
+#[test]
+fn further_ports_hardly_delay_handshakes_that_wait_in_a_queue() {
+    for (count, bits) in [(1, 2_400), (8, 9_600)] {
+        let [took, control] = [true, false].map(|has_failover| {
+            let mean = |seed| {
+                let mut scene = Scene::new(seed, &Identities::keys(), narrow(bits, ms(1_500)));
+                for _ in 0..count {
+                    let host = scene.add_host();
+                    if !has_failover {
+                        scene.sim.disable_failover(host);
+                    }
+                    scene.start_honest(host);
+                }
+                scene.finish().mean
+            };
+            seeds(1, 5).map(mean).sum::<Duration>()
+        });
+        assert!(
+            !took.is_zero() && took < control.mul_f64(1.1),
+            "{count} clients: {took:?} instead of {control:?}"
+        );
+    }
+}
+
 /// Several SYNs leave within one round trip.
 #[test]
 fn connect_over_a_long_path_succeeds_after_an_outage() {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use aqueduct::sim::apps::{Ending, Transfer};
 use aqueduct::sim::{ConnectionKey, Link, Loss, Sim, seeds};
 use aqueduct::{Config, TcpMode};
-use aqueduct_testkit::tier;
 
 use super::{Pool, modes};
 use crate::sim::{ms, secs};
@@ -93,14 +92,16 @@ fn further_ports_do_not_delay_a_connect_on_a_slow_path() {
     }
 }
 
+/// One secure handshake in a hundred fails at this loss, so a small sample says nothing.
 #[test]
+#[ignore = "runs in the full tier"]
 fn further_ports_do_not_delay_connects_on_a_lossy_path() {
     let link = Link::new()
         .delay(ms(300))
         .jitter(ms(200))
         .loss(Loss::random(0.3));
     for config in modes() {
-        let all = seeds(1, tier(60, 1_000)).map(|seed| times(seed, &config, &link));
+        let all = seeds(1, 1_000).map(|seed| times(seed, &config, &link));
         let all = Vec::from_iter(all);
         let failed = [0, 1].map(|run| all.iter().filter(|it| it[run] == secs(120)).count());
         println!("{} failed, and {} of the control", failed[0], failed[1]);
