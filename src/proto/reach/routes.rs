@@ -556,17 +556,15 @@ impl Routes {
             self.is_spare_due = search.select_port(carriers, is);
             return self.is_spare_due.then(|| search.remote());
         }
+        let outage = self.outage.as_mut()?;
         let count_max = match is.stage {
-            // Each further address of the peer has a connect of its own.
-            Stage::SynSent => 1,
+            // Each further address of the peer has a connect of its own. Later trials would replace
+            // every retransmission, and only the port in use can await a slow response.
+            Stage::SynSent => usize::from(outage.trials < PORTS_PER_SERVER),
             Stage::Confirming | Stage::Confirmed => usize::MAX,
             Stage::Tls | Stage::Closed => return None,
         };
-        if let Some(trial) = self
-            .outage
-            .as_mut()?
-            .open_due_trial(is.now, count_max, carriers)
-        {
+        if let Some(trial) = outage.open_due_trial(is.now, count_max, carriers) {
             self.spare = Some(trial.into());
             self.slots[Carrier::Spare].start_trial(is.now, Some(TRIAL_LIFE));
             self.probe_trial(Carrier::Spare, true, is);

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use aqueduct::sim::{Fate, Link, seed, seeds};
+use aqueduct::sim::{Fate, Link, Sim, seed, seeds};
 use aqueduct::{CloseReason, TcpMode};
 use aqueduct_testkit::tier;
 
@@ -105,6 +105,24 @@ fn connect_over_a_long_path_succeeds_after_an_outage() {
             .run_until(ms(8_600), |sim| sim.report(key).opened_at.is_some())
     );
     path.assert_delivers(key, 1_000);
+}
+
+/// The RTT exceeds the time for which a further port stays open.
+#[test]
+fn connect_over_a_very_long_path_succeeds_after_a_long_outage() {
+    for outage in [3_000, 20_000, 60_000, 300_000].map(ms) {
+        let (identities, mut path) = (Identities::keys(), Path::new(seed(1)));
+        path.sim
+            .link(path.client, path.server, Link::new().delay(ms(3_500)));
+        path.sim.partition(path.client, path.server);
+        let client = identities.client.with_connect_timeout(outage + LIMIT);
+        let key = path.start([client, identities.server], 1_000);
+        path.sim.run_for(outage);
+        path.sim.heal(path.client, path.server);
+        let is_open = |sim: &Sim| sim.report(key).opened_at.is_some();
+        assert!(path.sim.run_until(ms(70_000), is_open), "{outage:?}");
+        path.assert_delivers(key, 1_000);
+    }
 }
 
 #[test]
