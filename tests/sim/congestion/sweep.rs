@@ -198,6 +198,13 @@ fn overflow_of_a_probe_does_not_slow_its_whole_cycle() {
     assert!(mean >= 0.96, "{mean}");
 }
 
+/// These paths lose 8 to 18% in bursts, which can pass for short fades.
+#[test]
+fn the_end_of_a_long_burst_keeps_the_evidence_of_random_loss() {
+    let (_, mean) = summary(&[48, 379, 511, 10_029, 11_279, 11_413].map(Path::draw));
+    assert!(mean >= 0.7, "{mean}");
+}
+
 #[test]
 fn goodput_holds_up_to_25_percent_loss() {
     for loss in cases([0.25, 0.2, 0.16]) {

@@ -63,7 +63,7 @@ const LEFT_SLOW: f64 = 0.6;
 pub(super) enum Finding {
     /// The fade's losses of data are random, and so are those of its ACKs if they are as many.
     Random { data: Tally, acks: Option<Tally> },
-    /// The fade has ended, and the flow has kept most of its rate.
+    /// A fade that was found random has ended, and the flow has kept most of its rate.
     Ended,
     /// The fade has ended, and has left the flow slow.
     EndedSlow,
@@ -158,6 +158,8 @@ pub(super) struct FadeDetector {
     usual_rate: f64,
     /// The index into [`SLOWED`], which may exceed its end.
     doubt: usize,
+    /// Whether loss was found random since a fade last ended.
+    was_random: bool,
     fade: Option<Box<Fade>>,
 }
 
@@ -169,6 +171,7 @@ impl FadeDetector {
             usual: Span::default(),
             usual_rate: 0.0,
             doubt: FIRST_DOUBT,
+            was_random: false,
             fade: None,
         }
     }
@@ -224,7 +227,7 @@ impl FadeDetector {
         {
             return None;
         }
-        self.doubt = self.doubt.max(AFTER_FINDING);
+        (self.doubt, self.was_random) = (self.doubt.max(AFTER_FINDING), true);
         Some(Finding::Random {
             data: fade.data,
             acks: fade.loses_as_many_acks().then_some(fade.acks),
@@ -250,6 +253,7 @@ impl FadeDetector {
         // A policer's bucket fills while the application pauses, which also ends the loss.
         // Test: `policer_that_lets_a_queue_build_is_not_taken_for_heavier_random_loss`.
         let is_slow = fade.relief.sending_rate() < slow && !fade.has_paused;
+        let was_random = self.was_random;
         *self = FadeDetector {
             usual_rate: if is_slow { 0.0 } else { self.usual_rate },
             doubt: (self.doubt + 1).min(DOUBT_MAX),
@@ -257,8 +261,8 @@ impl FadeDetector {
         };
         match is_slow {
             true => Some(Finding::EndedSlow),
-            // Lighter loss also pauses by chance, so its evidence is worth keeping.
-            false => (fade.data.rate() >= RANDOM_MIN).then_some(Finding::Ended),
+            // A long burst ends in the same way, and the evidence of its path's random loss still holds.
+            false => was_random.then_some(Finding::Ended),
         }
     }
 }
