@@ -102,9 +102,10 @@ fn rate_does_not_collapse_during_a_fade() {
 }
 
 /// During the fade, the policer sees only the surviving packets, so the flow can send far above its rate.
+/// With seed 20, the policer then drops as much as the fade did, and only the ACKs show the end.
 #[test]
 fn policer_behind_a_fade_is_respected_once_the_fade_ends() {
-    for seed in seeds(1, tier(6, 32)) {
+    for seed in seeds(17, tier(6, 32)) {
         let policer = Bottleneck::new().rate_bits(10 * RATE).policer(RATE, 30_000);
         let mut scene = Scene::new(seed, policer, ms(1), seed % 2 == 0);
         scene.run(0.5, secs(8));
@@ -114,7 +115,7 @@ fn policer_behind_a_fade_is_respected_once_the_fade_ends() {
         let after = scene.testbed.info(0);
         let lost = (after.packets_lost - before.packets_lost) as f64
             / (after.packets_sent - before.packets_sent) as f64;
-        assert!(share > 0.8 && lost < 0.25, "{share}, {lost} lost");
+        assert!(share > 0.8 && lost < 0.1, "{share}, {lost} lost");
     }
 }
 

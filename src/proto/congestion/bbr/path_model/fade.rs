@@ -55,6 +55,8 @@ const ACK_LOSS_MIN: f64 = 0.7;
 /// does occur counts against that with this weight.
 const MISSING_LOSSES: f64 = 8.0;
 const LOSS_WEIGHT: f64 = 3.0;
+/// The same for lost ACKs. It is higher so that data, which also shows the flow's rate, decides first.
+const MISSING_ACK_LOSSES: f64 = 4.0 * MISSING_LOSSES;
 /// A fade has left the flow slow if it sends less than this fraction of the usual delivery rate.
 const LEFT_SLOW: f64 = 0.6;
 
@@ -100,7 +102,11 @@ struct Fade {
     best_rate: f64,
     /// The predicted losses that have not occurred lately, in packets (a CUSUM test).
     missing: f64,
-    /// The round trips in which they did not.
+    /// The same for ACKs. They show the end of a fade even if a policer then drops as much data.
+    ///
+    /// Test: `policer_behind_a_fade_is_respected_once_the_fade_ends`.
+    missing_acks: f64,
+    /// The round trips in which the losses of data did not occur.
     relief: Span,
     /// Whether something other than loss set the rate in one of them.
     has_paused: bool,
@@ -111,21 +117,16 @@ struct Fade {
 impl Fade {
     /// Records a round trip, and returns whether the fade has ended.
     fn has_ended(&mut self, round: &Round, is_held_back: bool, mtu: f64) -> bool {
-        let loss = self.data.rate();
-        let missing = loss * round.tally.all - LOSS_WEIGHT * round.tally.lost;
-        self.missing = (self.missing + missing / mtu).max(0.0);
+        self.missing = (self.missing + missing_losses(self.data, round.tally) / mtu).max(0.0);
+        self.missing_acks = (self.missing_acks + missing_losses(self.acks, round.acks)).max(0.0);
         self.relief.add(round);
         self.has_paused |= !is_held_back;
         if self.missing <= 0.0 {
             (self.relief, self.has_paused) = Default::default();
         }
-        self.missing > MISSING_LOSSES * self.burstiness(mtu)
-    }
-
-    /// Returns how many times longer the bursts are than those of independent losses, but at least 1.
-    fn burstiness(&self, mtu: f64) -> f64 {
-        let loss = self.data.rate();
-        (self.data.burst() / mtu * (1.0 - loss) / (1.0 + loss)).max(1.0)
+        self.missing > MISSING_LOSSES * burstiness(self.data, mtu)
+            || self.loses_as_many_acks()
+                && self.missing_acks > MISSING_ACK_LOSSES * burstiness(self.acks, 1.0)
     }
 
     /// Returns by how many standard deviations the loss rate of `sample` exceeds that of the fade.
@@ -252,7 +253,7 @@ impl FadeDetector {
         let slow = (LEFT_SLOW * self.usual_rate).max(slowed(self.doubt) * fade.best_rate);
         // A policer's bucket fills while the application pauses, which also ends the loss.
         // Test: `policer_that_lets_a_queue_build_is_not_taken_for_heavier_random_loss`.
-        let is_slow = fade.relief.sending_rate() < slow && !fade.has_paused;
+        let is_slow = fade.missing > 0.0 && fade.relief.sending_rate() < slow && !fade.has_paused;
         let was_random = self.was_random;
         *self = FadeDetector {
             usual_rate: if is_slow { 0.0 } else { self.usual_rate },
@@ -270,4 +271,15 @@ impl FadeDetector {
 /// Returns the fraction of a fade's best delivery rate below which the flow has slowed down.
 fn slowed(doubt: usize) -> f64 {
     SLOWED[doubt.min(SLOWED.len() - 1)]
+}
+
+/// Returns the losses that the rate of `fade` predicts for `round`, less those that count against it.
+fn missing_losses(fade: Tally, round: Tally) -> f64 {
+    fade.rate() * round.all - LOSS_WEIGHT * round.lost
+}
+
+/// Returns how many times longer the bursts are than those of independent losses, but at least 1.
+fn burstiness(tally: Tally, packet_size: f64) -> f64 {
+    let loss = tally.rate();
+    (tally.burst() / packet_size * (1.0 - loss) / (1.0 + loss)).max(1.0)
 }
