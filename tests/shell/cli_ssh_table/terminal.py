@@ -22,5 +22,8 @@ for keys, expected in zip(["", *sys.argv[1::2]], ["local>", *sys.argv[2::2]]):
         seen += (shown := os.read(terminal, 4096))
         screen.write(shown)
     seen = seen.partition(expected.encode())[2]
+    if keys == r"\x1a":
+        # During the login, aqueduct stops without waiting for its ssh, which may still read a key typed at once.
+        time.sleep(1)
 os.close(terminal)
 os.waitpid(child, 0)
