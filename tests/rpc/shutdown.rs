@@ -1,7 +1,7 @@
 //! `RpcServer::shutdown` frees the server's address, in both APIs.
 
-use std::net::{SocketAddr, UdpSocket};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -127,13 +127,12 @@ fn blocking_server_leaves_serve_and_frees_the_address() {
     server.serve(&listener).unwrap();
 }
 
-/// Listens below the ephemeral ports, so that no other process is given the port once it is free.
+/// Listens on this process's own loopback address, and below the ephemeral ports, so that no other
+/// process takes the port once it is free.
 fn listen_on_a_low_port() -> aqueduct::Listener {
-    static COUNT: AtomicU32 = AtomicU32::new(0);
-    let bind = |_| {
-        let number = std::process::id() % 40 * 500 + COUNT.fetch_add(1, Ordering::Relaxed);
-        aqueduct::Listener::bind(format!("127.0.0.1:{}", 10_000 + number % 20_000)).ok()
-    };
+    static PORT: AtomicU16 = AtomicU16::new(10_000);
+    let host = Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + std::process::id());
+    let bind = |_| aqueduct::Listener::bind((host, PORT.fetch_add(1, Ordering::Relaxed))).ok();
     (0..100).find_map(bind).expect("a free port")
 }
 
