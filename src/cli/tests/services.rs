@@ -324,7 +324,9 @@ fn refused_visitors_take_no_place() {
     let visitors = [(); 8].map(|()| reverse.open());
     let round = |[near, far]: &[TcpStream; 2]| {
         reverse.server.signal("STOP");
-        (0..1_000).for_each(|_| drop(TcpStream::connect(reverse.port)));
+        // On a busy host, earlier rounds may have filled the backlog of the stopped server.
+        let connect = |_| TcpStream::connect_timeout(&reverse.port, Duration::from_secs(1)).ok();
+        (0..1_000).map_while(connect).for_each(drop);
         reverse.server.signal("CONT");
         let forward = open_through(entrance, &target);
         pass(near, far, 10);
